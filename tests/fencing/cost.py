@@ -2,6 +2,8 @@
 
 Each transaction reads and updates one row, through Python's helper and a DB-API connection.
 A relay stands in for a network: it counts the round trips, and adds 1 ms to each.
+
+A second table compares the check of a large lock set with a bare join that locks the same rows.
 """
 
 import contextlib
@@ -24,6 +26,8 @@ COUNTED_ROUNDS = 9
 # The time that the relay adds to a round trip, in seconds.
 DELAY = 0.001
 BUFFER_SIZE = 65536
+SET_KEYS = 1000
+SET_ROUNDS = 50
 
 
 class Costs(NamedTuple):
@@ -139,12 +143,67 @@ def report(database_type, cleanup):
     print(f"| {name}, round trips | {trips.plain} | {trips.first_fenced} | {trips.later_fenced} |")
 
 
+def bare_join(dialect, lock, keys):
+    """Return a query that finds and locks the fence table's rows of a lock set."""
+    literal = "decode('{}', 'hex')" if dialect == "postgresql" else "x'{}'"
+    rows = ", ".join(f"({literal.format(key.hex())}, {lock.token_for(key)})" for key in keys)
+
+    join = f"JOIN (VALUES {rows}) AS held ON name = column1 AND token = column2"
+    match dialect:
+        case "postgresql":
+            query = f"SELECT 1 FROM fairlock_fence {join} ORDER BY name FOR UPDATE"
+        case "mysql":
+            query = f"SELECT 1 FROM fairlock_fence WHERE (name, token) IN ({rows}) FOR UPDATE"
+        case "sqlite":
+            query = f"SELECT 1 FROM fairlock_fence {join}"
+    return f"SELECT count(*) FROM ({query}) AS found"
+
+
+def report_set(database_type, cleanup):
+    """Start a database, and print its row of the table for lock sets."""
+    server = cleanup.enter_context(fairlock.Server())
+    client = cleanup.enter_context(fairlock.Client(server.address))
+    database = database_type(cleanup, fsync=True)
+
+    keys = [b"account:%d" % number for number in range(SET_KEYS)]
+    with client.lock_all(keys) as lock:
+        fence = lock.fence_sql(database.dialect)
+        join = bare_join(database.dialect, lock, keys)
+    database.sql(fence.claim)
+    assert database.sql(join) == SET_KEYS
+
+    def cost(statement):
+        start = time.perf_counter()
+        database.sql("BEGIN")
+        database.sql(statement)
+        database.sql("COMMIT")
+        return time.perf_counter() - start
+
+    join_costs = []
+    check_costs = []
+    for number in range(SET_ROUNDS):
+        # Each grant has its own statement. The comment keeps a driver from reusing a prepared one.
+        join_costs.append(cost(f"{join} -- {number}"))
+        check_costs.append(cost(f"{fence.check} -- {number}"))
+
+    join_cost = statistics.median(join_costs)
+    ratio = statistics.median(check_costs) / join_cost
+    print(f"| {database_type.__name__} | {join_cost * 1000:.2f} ms | {ratio:.1f}× |")
+
+
 def main():
     print("| Database | Plain | A grant's first fenced | Later ones |")
     print("|---|---|---|---|")
     for database_type in DATABASES.values():
         with contextlib.ExitStack() as cleanup:
             report(database_type, cleanup)
+
+    print()
+    print(f"| {SET_KEYS:,} keys | Bare join | Check |")
+    print("|---|---|---|")
+    for database_type in DATABASES.values():
+        with contextlib.ExitStack() as cleanup:
+            report_set(database_type, cleanup)
 
 
 if __name__ == "__main__":

@@ -22,6 +22,9 @@ const MAX_IDLE_SECONDS: u64 = 24 * 60 * 60;
 /// The least time that a claim on PostgreSQL waits for an earlier holder's transaction. It normally
 /// waits for one lease, which may be shorter than an ordinary transaction.
 const MIN_CLAIM_WAIT_SECONDS: u64 = 10;
+/// The most keys for which `check` has a subquery each. Up to about this number, that is the
+/// cheaper form. Its cost then grows quadratically.
+const MAX_SUBQUERIES: usize = 8;
 /// The clause that keeps a claim from lowering a token, in PostgreSQL and SQLite.
 const KEEP_HIGHER_TOKEN: &str = "ON CONFLICT (name) DO UPDATE SET token = excluded.token \
                                  WHERE fairlock_fence.token < excluded.token";
@@ -63,25 +66,60 @@ impl SqlDialect {
         }
     }
 
-    /// Returns the values of a claim.
+    /// Returns the rows of a `VALUES` list.
     fn values(self, rows: &[FenceRow]) -> String {
         let value = |row: &FenceRow| format!("({}, {})", self.bytes(&row.name), row.token);
         rows.iter().map(value).collect::<Vec<_>>().join(", ")
     }
 
-    /// Returns the branches of a `CASE` that locks the rows in order, and yields an error message
-    /// at the first one without its token.
-    fn when_stale(self, rows: &[FenceRow]) -> String {
-        let branches: Vec<_> = rows.iter().map(|row| self.stale_branch(row)).collect();
-        branches.join(" ")
+    /// Returns a query for `rows` in their order, with the names in `column1` and the tokens in
+    /// `column2`.
+    fn select(self, rows: &[FenceRow]) -> String {
+        match self {
+            Self::PostgreSql | Self::Sqlite => format!("VALUES {}", self.values(rows)),
+            // MySQL and MariaDB have no syntax for `VALUES` in common.
+            Self::MySql => {
+                let select = |row: &FenceRow| {
+                    let name = self.bytes(&row.name);
+                    format!("SELECT {name} AS column1, {} AS column2", row.token)
+                };
+                let selects: Vec<_> = rows.iter().map(select).collect();
+                selects.join(" UNION ALL ")
+            }
+        }
+    }
+
+    /// Returns the last branches of a `CASE`. They lock the rows in order, and yield an error
+    /// message at the first one without its token. If there is none, they yield `otherwise`.
+    fn when_stale(self, rows: &[FenceRow], otherwise: &str) -> String {
+        if rows.len() <= MAX_SUBQUERIES {
+            let branches: Vec<_> = rows.iter().map(|row| self.stale_branch(row)).collect();
+            return format!("{} ELSE {otherwise}", branches.join(" "));
+        }
+
+        // The database plans one subquery, and runs it for each key in turn. A join would leave the
+        // order of the locks to the planner, and would lock rows after a stale one.
+        let held = self.select(rows);
+        let is_stale = self.is_stale("held.column1", "held.column2");
+        let message = self.stale_message(&["' fencing token '", "held.column2"]);
+        let first_stale =
+            format!("SELECT {message} FROM ({held}) AS held WHERE {is_stale} LIMIT 1");
+        format!("WHEN 1 = 1 THEN COALESCE(({first_stale}), {otherwise})")
     }
 
     /// Returns the branch of [`Self::when_stale`] for one row.
     fn stale_branch(self, row: &FenceRow) -> String {
-        let token = row.token;
-        let name = self.bytes(&row.name);
+        let token = row.token.to_string();
+        let is_stale = self.is_stale(&self.bytes(&row.name), &token);
+        let message = self.stale_message(&[&format!("' fencing token {token}'")]);
+        format!("WHEN {is_stale} THEN {message}")
+    }
+
+    /// Returns a condition that locks a row, and is true unless the row has the token. Both
+    /// arguments are SQL expressions.
+    fn is_stale(self, name: &str, token: &str) -> String {
         let source = format!("FROM fairlock_fence WHERE name = {name}");
-        let is_stale = match self {
+        match self {
             Self::PostgreSql => {
                 format!("NOT EXISTS (SELECT 1 {source} AND token = {token} FOR UPDATE)")
             }
@@ -89,16 +127,18 @@ impl SqlDialect {
             // makes this subquery raise.
             Self::MySql => format!("COALESCE((SELECT token {source} FOR UPDATE), 0) <> {token}"),
             Self::Sqlite => format!("NOT EXISTS (SELECT 1 {source} AND token = {token})"),
-        };
+        }
+    }
 
-        // Some ORMs quote the statement in every error. If it contained the whole phrase, any
-        // failure would look like a stale token, so the database assembles the phrase.
-        let message = match self {
-            Self::MySql => format!("concat('stale', ' fencing token {token}')"),
-            Self::PostgreSql | Self::Sqlite => format!("'stale' || ' fencing token {token}'"),
-        };
-
-        format!("WHEN {is_stale} THEN {message}")
+    /// Returns an expression that concatenates the word "stale" and the expressions in `rest`.
+    ///
+    /// Some ORMs quote the statement in every error. If it contained the whole phrase, any failure
+    /// would look like a stale token, so the database assembles the phrase.
+    fn stale_message(self, rest: &[&str]) -> String {
+        match self {
+            Self::MySql => format!("concat('stale', {})", rest.join(", ")),
+            Self::PostgreSql | Self::Sqlite => format!("'stale' || {}", rest.join(" || ")),
+        }
     }
 }
 
@@ -177,6 +217,7 @@ impl FenceSql {
 
         let wait_seconds = idle_seconds.max(MIN_CLAIM_WAIT_SECONDS);
         let claim_limits = format!("{limits}, ('lock_timeout', '', '{wait_seconds}s')");
+        let set_marker = format!("set_config('fairlock.{MARKER}', '1', true)");
 
         Self {
             table: dialect.table(),
@@ -192,9 +233,9 @@ impl FenceSql {
             check: format!(
                 "SELECT CAST(CASE WHEN now() = statement_timestamp() \
                  AND now() <> date_trunc('milliseconds', now()) \
-                 THEN 'the fence must be checked inside a transaction' {} \
-                 ELSE set_config('fairlock.{MARKER}', '1', true) END AS integer) WHERE {}",
-                dialect.when_stale(rows),
+                 THEN 'the fence must be checked inside a transaction' {} END AS integer) \
+                 WHERE {}",
+                dialect.when_stale(rows, &set_marker),
                 tighten_settings(&limits),
             ),
             reset: None,
@@ -224,11 +265,10 @@ impl FenceSql {
             // Only MariaDB has `in_transaction`, and only MariaDB executes such a comment.
             check: format!(
                 "SET SESSION sql_notes = CASE /*M! WHEN @@autocommit AND NOT @@in_transaction \
-                 THEN 'the fence must be checked inside a transaction' */ {} \
-                 WHEN @@SESSION.sql_notes THEN 'ON' ELSE 'OFF' END, \
+                 THEN 'the fence must be checked inside a transaction' */ {} END, \
                  @fairlock_wait_timeout = {original}, \
                  SESSION wait_timeout = CAST(LEAST(@@SESSION.wait_timeout, {idle_seconds}) AS UNSIGNED)",
-                dialect.when_stale(rows),
+                dialect.when_stale(rows, "IF(@@SESSION.sql_notes, 'ON', 'OFF')"),
             ),
             reset: Some(format!(
                 "SET SESSION wait_timeout = {original}, @fairlock_wait_timeout = NULL"
@@ -250,8 +290,8 @@ impl FenceSql {
             ),
             check: format!(
                 "INSERT INTO fairlock_fence SELECT NULL, NULL \
-                 WHERE json_extract('0', CASE {} ELSE '$' END)",
-                dialect.when_stale(rows),
+                 WHERE json_extract('0', CASE {} END)",
+                dialect.when_stale(rows, "'$'"),
             ),
             reset: None,
             mark: Some(format!("SAVEPOINT {MARKER}")),
