@@ -217,12 +217,22 @@ impl Service {
     /// Returns how much of `period` is left after the client's outages and the delay of a slow
     /// path.
     pub(super) fn uptime(&self, client: usize, period: Range<Micros>) -> Micros {
+        self.uptime_between(client, period, std::iter::empty())
+    }
+
+    /// Like [`Self::uptime`], but also subtracts the time in which the client waited for `commits`.
+    pub(super) fn uptime_between(
+        &self,
+        client: usize,
+        period: Range<Micros>,
+        commits: impl Iterator<Item = Range<Micros>>,
+    ) -> Micros {
         let delay = if self.has_slow_paths {
             SLOW_PATH_DELAY
         } else {
             0
         };
-        let downtime = self.downtime(client, period.clone(), std::iter::empty());
+        let downtime = self.downtime(client, period.clone(), commits);
         (period.end - period.start).saturating_sub(downtime + delay)
     }
 

@@ -131,3 +131,10 @@ fn forced_release_is_reported_while_relays_close() -> Result {
 fn relay_retires_only_once_its_waiters_have_moved() -> Result {
     run_seed(ClusterMode::Priority, Faults::Mixed, 20270109006543).result
 }
+
+/// The leader's disk stalls just after a forced release, so the holder's verification cannot commit.
+/// The checker must count that wait as an outage, as it does for a lease.
+#[test]
+fn commit_of_a_verification_is_an_outage() -> Result {
+    run_seed(ClusterMode::Raft, Faults::Tokens, 20270109003414).result
+}
