@@ -2,6 +2,7 @@
 
 import re
 import subprocess
+import tomllib
 from urllib.parse import unquote, urlsplit
 
 import pytest
@@ -220,3 +221,17 @@ def test_architecture_paths_exist(page):
     paths = re.findall(r"`((?:core|server|bindings|tests)/[^` ]+)[^`]*`", text)
     assert paths
     assert [path for path in paths if not (ROOT / path).exists()] == []
+
+
+def test_git_installation_names_existing_packages() -> None:
+    readme = (ROOT / "README.md").read_text()
+    workspace = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]
+    repository = re.escape(workspace["package"]["repository"])
+
+    [crate] = re.findall(rf"^cargo install --locked --git {repository} (\S+)$", readme, re.M)
+    server = tomllib.loads((ROOT / "server/Cargo.toml").read_text())
+    assert crate == server["package"]["name"]
+
+    [directory] = re.findall(rf'^pip install "git\+{repository}#subdirectory=(\S+)"$', readme, re.M)
+    client = tomllib.loads((ROOT / directory / "pyproject.toml").read_text())
+    assert client["project"]["name"] == "fairlock"

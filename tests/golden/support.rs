@@ -1,5 +1,5 @@
 //! Compares encodings with the stored data of each format version, for the `golden` tests of
-//! `fairlock-engine` and `fairlock-raft`. See "Changing a format" in `docs/compatibility.md`.
+//! `fairlock-engine` and `fairlock-raft`. See `docs/formats.md`.
 
 #![allow(
     clippy::disallowed_methods,
