@@ -21,7 +21,7 @@ import pytest
 from conftest import REFUSED, ROOT, UNREACHABLE, blocks, wait_until
 
 SCRIPTS = ROOT / "tests/docs/hosts"
-NAMES = ["operator", "lock-a", "lock-b", "lock-c", "lock-d", "monitor", "app"]
+NAMES = ["operator", "monitor", "app", *(f"lock-{letter}" for letter in "abcdef")]
 ADDRESSES = {name: f"10.0.0.{number}" for number, name in enumerate(NAMES, 1)}
 PROMETHEUS = shutil.which("prometheus", path=f"{Path(sys.executable).parent}:{os.environ['PATH']}")
 PROMETHEUS_UNIT = """\
@@ -32,6 +32,8 @@ StateDirectory=prometheus
 """
 # The steps of docs/runbooks/change-mode.md that lead from Raft mode to priority mode.
 TO_PRIORITY = ["to-priority", "start-priority", "raise-term"]
+VERSION = r"\d+\.\d+\.\d+"
+BOTH_MODES = pytest.mark.parametrize("mode", ["priority", "raft"])
 # A generous 20 minutes, because a test installs a cluster and may build the client.
 pytestmark = pytest.mark.timeout(1200)
 
@@ -58,6 +60,12 @@ def term_of(token):
     return token >> 32
 
 
+def check_followers(output: str, *hosts: str) -> None:
+    """Check that the output of `fairlock member add` lists the hosts as followers."""
+    for host in hosts:
+        assert re.search(rf"{host}:7420 +\d+ +follower", output), output
+
+
 class Site:
     """The hosts, and the operator's machine, which has the bridge that connects them."""
 
@@ -65,6 +73,7 @@ class Site:
         self.home = home
         self.cleanup = cleanup
         self.machines = {}
+        self.env = {"HOSTS": str(home), "PATH": f"{SCRIPTS}:{home}:{os.environ['PATH']}"}
         (home / "fairlock").symlink_to(Path(os.environ["FAIRLOCK_BIN"]).resolve())
         (home / "cluster.sh").write_text(listing("cluster.sh"))
         (home / "fairlock.toml").write_text(listing("fairlock.toml"))
@@ -107,7 +116,7 @@ class Site:
                 self.run(f"ip link delete {name}")
                 self.power_off(self.machines[name])
 
-            self.boot(name, "--pid", "--fork", "--kill-child")
+            self.boot(name, "--pid", "--mount-proc", "--fork", "--kill-child")
 
             # A replacement keeps the MAC address, so that the other hosts' ARP caches stay valid.
             mac = f"02:00:00:00:01:{NAMES.index(name):02}"
@@ -117,17 +126,44 @@ class Site:
                 ssh root@{name} 'ip address add {ADDRESSES[name]}/24 dev eth0; ip link set eth0 up'
             """)
 
+    def shell(self, script: str) -> list[str]:
+        """Return the command that runs a script in the operator's directory."""
+        enter = ["nsenter", "--target", str(self.machines["operator"].pid), "--net", "--mount"]
+        return [*enter, "bash", "-ec", f"cd $HOSTS; . ./cluster.sh\n{script}"]
+
     def run(self, script, stdin=""):
         """Run a script in the operator's directory, and return its standard output."""
-        enter = ["nsenter", "--target", str(self.machines["operator"].pid), "--net", "--mount"]
         return subprocess.run(
-            [*enter, "bash", "-ec", f"cd $HOSTS; . ./cluster.sh\n{script}"],
-            env={"HOSTS": str(self.home), "PATH": f"{SCRIPTS}:{self.home}:{os.environ['PATH']}"},
+            self.shell(script),
+            env=self.env,
             input=stdin,
             stdout=subprocess.PIPE,
             text=True,
             check=True,
         ).stdout
+
+    def spawn(self, script: str) -> subprocess.Popen[str]:
+        """Start a script in the operator's directory, with pipes for its input and output."""
+        process = subprocess.Popen(
+            self.shell(script),
+            env=self.env,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+            start_new_session=True,
+        )
+        self.cleanup.enter_context(process)
+        self.cleanup.callback(self.power_off, process)
+        return process
+
+    def use_mode(self, mode: str) -> None:
+        """Change the new cluster, which is in Raft mode, to this mode."""
+        if mode == "priority":
+            self.run(steps("runbooks/change-mode", *TO_PRIORITY))
+
+    def wait_for_status(self, pattern: str) -> None:
+        """Wait until the output of `fairlock status` matches, whatever its exit code."""
+        wait_until(lambda: self.run("fairlock status || true"), pattern)
 
     def print_logs(self):
         """Pytest shows this output if the test has failed."""
@@ -154,9 +190,10 @@ class Site:
         wait_until(lambda: self.run(listing("query").strip() + " || true"), r',"3"\]')
 
     def add_application(self):
-        """Add the application's host, and give it its credentials as in the guide."""
+        """Add the application's host, and give it the command and its credentials."""
         self.add("app")
         self.run("ssh root@app 'systemd-sysusers --inline \"g myapp\"'")
+        self.run(f"ssh root@app install {self.home}/fairlock /usr/local/bin")
         self.run(steps("deployment", "application"))
 
     def write_report(self, command):
@@ -179,9 +216,12 @@ class Site:
         for host in hosts:
             self.run(f"ready {host}")
 
-        # All three nodes have a role, and the command succeeds.
+        # The first host is active, the others are its standbys, and the command succeeds.
+        active, *standbys = (f"{host}:7420" for host in hosts)
         probe = "fairlock status && echo healthy || true"
-        wait_until(lambda: self.run(probe), r"(?s)(:7420 +(active|standby) .*){3}healthy")
+        rows = [rf"{active} +active +{VERSION} .* {','.join(standbys)}"]
+        rows += [rf"{standby} +standby +{VERSION} .*" for standby in standbys]
+        wait_until(lambda: self.run(probe), "\n".join(rows) + r"\n[\s\S]*healthy")
 
         self.check_lock_survived(token)
 
@@ -241,7 +281,7 @@ def site(archive, tmp_path):
         site.run(steps("deployment", "credentials", "start"))
 
         # The pages assume that lock-a is active. It takes the role if another node was elected.
-        wait_until(lambda: site.run("fairlock status || true"), r"lock-a:7420 +active")
+        site.wait_for_status(r"lock-a:7420 +active")
         yield site
 
 
@@ -276,6 +316,20 @@ def test_walk_through_yields_a_monitored_cluster_that_survives_a_failover(site, 
     assert term_of(second) > term_of(first), "the failover has started a new term"
 
 
+def test_cron_recipe_runs_once_as_the_walk_through_user(site: Site) -> None:
+    site.add_application()
+    site.run(
+        "ssh root@app install /dev/stdin /usr/local/bin/make-report", "#!/bin/sh\necho report\n"
+    )
+
+    *variables, entry = (ROOT / "examples/recipes/cron/crontab").read_text().splitlines()
+    command = entry.split(maxsplit=5)[5]  # It follows the five fields of the schedule.
+    job = f"ssh root@app env -i {' '.join(variables)} {command}"
+
+    assert site.run(job) == "report\n"
+    assert site.run(job) == "", "the minimum hold skips a second run"
+
+
 def test_ssh_does_not_consume_pasted_commands():
     """Without `-n`, ssh reads the lines that follow it, unless it is given other input."""
     pages = ["docs/deployment.md", *(ROOT / "docs/runbooks").glob("*.md")]
@@ -287,7 +341,9 @@ def test_ssh_does_not_consume_pasted_commands():
     assert all(re.search(r"/dev/stdin|tar -x|cat >", line) for line in readers), readers
 
 
-def test_upgrade_keeps_locks(site):
+@BOTH_MODES
+def test_upgrade_keeps_locks(site, mode):
+    site.use_mode(mode)
     token = site.hold_lock()
     site.run(steps("runbooks/upgrade", "upgrade"))
     site.check_recovered(token)
@@ -331,7 +387,50 @@ def test_invalid_file_stops_an_upgrade_and_fails_a_reload(site):
     assert site.run("ssh root@lock-c cat /run/fairlock.pid") == pid
 
 
-def test_rotation_revokes_old_client_credentials_and_keeps_locks(site, client):
+def check_credentials_revoked(site: Site) -> None:
+    """Check that the cluster rejects each credential in the directory `first`."""
+    for host in "lock-a", "lock-b", "lock-c":
+        for old, exit_code in [
+            ("SECRET_FILE=first/secret", REFUSED),
+            ("SECRET_FILE=first/myapp.login", REFUSED),
+            ("CA_FILE=first/ca.pem", UNREACHABLE),
+        ]:
+            with pytest.raises(subprocess.CalledProcessError) as failure:
+                site.run(f"FAIRLOCK_SERVERS={host}:7420 FAIRLOCK_{old} fairlock inspect report")
+            assert failure.value.returncode == exit_code, (host, old)
+
+        # The admin port accepts only the new secret.
+        for directory, status in [("first", "401"), ("credentials", "200")]:
+            reply = site.run(f"""
+                curl -sS -o /dev/null -w '%{{http_code}}' --cacert credentials/ca.pem \\
+                    -H "Authorization: Bearer $(cat {directory}/admin-secret)" \\
+                    https://{host}:7429/metrics
+            """)
+            assert reply == status, (host, directory)
+
+        # The node no longer trusts the old CA.
+        trusted = site.run(f"ssh root@{host} cat /etc/fairlock/ca.pem")
+        assert (site.home / "first/ca.pem").read_text() not in trusted, host
+
+    # lock-c presents the old cluster secret. It accepts both, so only its peers can object.
+    site.run("""
+        ssh root@lock-c 'systemctl stop fairlock && rm /run/fairlock.log'
+        cat first/cluster-secret credentials/cluster-secret |
+            send lock-c fairlock /etc/fairlock/cluster-secret
+        ssh root@lock-c systemctl start fairlock
+    """)
+    for peer in "lock-a", "lock-b":
+        rejection = f"peer rejected this node.*{peer}:7420.*secret"
+        wait_until(lambda: site.run("ssh root@lock-c cat /run/fairlock.log"), rejection)
+
+    # With the new secret, it can start again.
+    site.run("""
+        send lock-c fairlock /etc/fairlock/cluster-secret < credentials/cluster-secret
+        ssh root@lock-c systemctl restart fairlock
+    """)
+
+
+def test_rotation_revokes_old_credentials_and_keeps_locks(site, client):
     page = "runbooks/rotate"
     site.add_monitor()
     site.add_application()
@@ -376,23 +475,39 @@ def test_rotation_revokes_old_client_credentials_and_keeps_locks(site, client):
     # Replacing the files has kept their owners and modes.
     assert site.run(owners) == before
 
-    # The old client credentials no longer work, and the application has the new ones.
-    for old, exit_code in [
-        ("SECRET_FILE=first/secret", REFUSED),
-        ("SECRET_FILE=first/myapp.login", REFUSED),
-        ("CA_FILE=first/ca.pem", UNREACHABLE),
-    ]:
-        with pytest.raises(subprocess.CalledProcessError) as failure:
-            site.run(f"FAIRLOCK_{old} fairlock inspect report")
-        assert failure.value.returncode == exit_code, old
+    # The application has the new credentials, and a restarted node can read its files.
     site.write_report(client)
-
-    # A restarted node can read its files, and a restarted Prometheus has no old samples.
     site.run("ssh root@lock-c systemctl restart fairlock")
     site.check_recovered(token)
+
+    check_credentials_revoked(site)
+    site.check_recovered(token)
+
+    # A restarted Prometheus has no old samples.
     site.run("ssh root@monitor 'systemctl stop prometheus; rm -r /var/lib/prometheus'")
     site.run("ssh root@monitor systemctl start prometheus")
     site.wait_for_scrapes()
+
+
+def test_rotation_after_a_leak_keeps_a_running_job(site: Site) -> None:
+    """This variant restarts no node. It runs in priority mode, which the previous test omits."""
+    site.use_mode("priority")
+    site.add_monitor()
+    site.add_application()
+    site.run("cp -r credentials first")
+
+    # The job holds its lock until its input ends.
+    job = site.spawn("""
+        ssh root@app FAIRLOCK_SERVERS=$FAIRLOCK_SERVERS FAIRLOCK_CA_FILE=/etc/myapp/ca.pem \\
+            FAIRLOCK_SECRET_FILE=/etc/myapp/secret "fairlock run report -- cat"
+    """)
+    site.wait_for_status(rf"active +{VERSION} +\d+ +1 ")  # One lock is held.
+
+    site.run(steps("runbooks/rotate", "functions", "rotate", "remove"))
+
+    job.communicate()
+    assert job.returncode == 0
+    check_credentials_revoked(site)
 
 
 def test_changing_one_password_revokes_the_old_one_and_keeps_locks(site):
@@ -462,37 +577,106 @@ def test_passwords_edits_only_its_user_or_fails(tmp_path, user, entry, is_editab
         assert users.read_text() == before
 
 
-@pytest.mark.parametrize("mode", ["priority", "raft"])
+@BOTH_MODES
 def test_replacing_a_node_keeps_locks(site, mode):
     page = "runbooks/replace-node"
-    if mode == "priority":
-        site.run(steps("runbooks/change-mode", *TO_PRIORITY))
+    site.use_mode(mode)
     token = site.hold_lock()
 
-    # Maintenance keeps the node's data.
-    maintenance = ["priority"] if mode == "priority" else ["raft", "raft-return"]
-    site.run(steps(page, *maintenance))
+    # Maintenance keeps the node's data. lock-b stays active until it hands the role back.
+    assert "lock-b:7420 is active" in site.run(steps(page, "stop-and-start"))
+    site.run("ready lock-a")
+    site.wait_for_status(r"lock-b:7420 +active .* lock-a:7420,lock-c:7420")
+    assert "preemption: suspended" in site.run("fairlock status")
+    assert "lock-a:7420 is active" in site.run(steps(page, "hand-back"))
     site.check_recovered(token)
+    assert "preemption: suspended" not in site.run("fairlock status")
 
-    # A new disk loses it.
-    new_disk = ["priority"] if mode == "priority" else ["raft", "raft-add", "raft-return"]
+    # A new disk loses the data.
     erase = "ssh root@lock-a 'rm -r /var/lib/fairlock/*'"
-    script = steps(page, *new_disk).replace("# Do the work.", erase)
+    script = steps(page, "stop-and-start").replace("# Do the work.", erase)
     assert erase in script, "the runbook no longer has the placeholder"
     site.run(script)
+    if mode == "raft":
+        check_followers(site.run(steps(page, "add")), "lock-a")
+    site.run(steps(page, "hand-back"))
     site.check_recovered(token)
 
     # Another host takes the place of lock-c.
     site.add("lock-d")
-    site.run(steps(page, f"{mode}-address"))
+    output = site.run(steps(page, f"{mode}-address"))
     site.check_recovered(token, ["lock-a", "lock-b", "lock-d"])
+    if mode == "raft":
+        check_followers(output, "lock-d")
+        site.wait_for_status("3 of 3 voters synced")
+    site.run(f"fairlock release held {token}")
 
 
 def test_recovery_from_a_lost_majority_keeps_locks(site):
+    page = "runbooks/lost-majority"
     token = site.hold_lock()
     site.add("lock-b", "lock-c")  # Empty hosts replace two of the three.
-    site.run(steps("runbooks/lost-majority", "recover"))
+
+    preview = site.run(steps(page, "stop", "choose"))
+    assert re.search(r"last entry: +Raft term \d+, index \d+", preview)
+    assert "Recovered" in site.run(steps(page, "recover", "start"))
+    site.wait_for_status("1 of 1 voters synced")
+
+    check_followers(site.run(steps(page, "add")), "lock-b", "lock-c")
     site.check_recovered(token)
+    site.wait_for_status("3 of 3 voters synced")
+
+
+def test_new_addresses_for_all_nodes_keep_locks(site: Site) -> None:
+    page = "runbooks/lost-majority"
+    renames = {"lock-a": "lock-d", "lock-b": "lock-e", "lock-c": "lock-f"}
+    token = site.hold_lock()
+    site.add(*renames.values())
+
+    # Steps 1 and 2 apply to every node. The leader, lock-a, stops last and so has every change.
+    for host in reversed(renames):
+        assert "last entry" in site.run(steps(page, "stop", "choose").replace("lock-a", host))
+    site.run(steps(page, "move"))
+
+    script = steps(page, "recover") + "setup lock-d\nready lock-d\n" + steps(page, "add")
+    for old, new in renames.items():
+        script = script.replace(old, new)
+    check_followers(site.run(script), "lock-e", "lock-f")
+    site.check_recovered(token, list(renames.values()))
+
+
+@BOTH_MODES
+def test_tokens_pass_the_fences_after_losing_everything(site: Site, mode: str) -> None:
+    page = "runbooks/lost-everything"
+    recovery = steps("runbooks/lost-majority", "stop", "choose", "recover", "start", "add")
+    ordinary_token = site.hold_lock()
+
+    # A recovery puts the old cluster's tokens an hour ahead of the clock.
+    site.run(steps(page, "raise-raft") + recovery)
+    highest = int(site.run("fairlock acquire report"))
+
+    # Empty hosts replace all three. The new cluster has no locks.
+    site.add("lock-a", "lock-b", "lock-c")
+    site.run(f"""sed -i 's/"raft"/"{mode}"/' fairlock.toml""")
+    site.run(steps(page, "start"))
+    site.wait_for_status(rf"lock-a:7420 +active +{VERSION} +\d+ +0 ")
+
+    # The clock suffices to pass an ordinary token, but not the highest one.
+    assert "tokens are higher" in site.run(f"highest={ordinary_token}\n" + steps(page, "check"))
+    check = f"highest={highest}\n" + steps(page, "check")
+    with pytest.raises(subprocess.CalledProcessError):
+        site.run(check)
+
+    if mode == "raft":
+        site.run(steps(page, "raise-raft") + recovery)
+    else:
+        site.run(f"highest={highest}\n" + steps(page, "raise-priority"))
+        site.run(steps("runbooks/change-mode", "raise-term"))
+    assert "tokens are higher" in site.run(check)
+
+    # The tokens stay higher on the next active node.
+    site.run("ready lock-b && fairlock handoff lock-b:7420")
+    assert site.hold_lock() > highest
 
 
 def test_mode_changes_keep_tokens_increasing(site):
@@ -506,7 +690,12 @@ def test_mode_changes_keep_tokens_increasing(site):
     site.run(steps(page, "start-priority"))
 
     # Locks survive the change to Raft mode.
-    site.run(steps(page, "to-raft"))
+    preview = site.run(steps(page, "stop", "preview"))
+    assert re.search(r"held keys: +1\n[\s\S]*`--node lock-a:7420 --yes`", preview)
+    assert "Recovered" in site.run(steps(page, "convert", "start-raft"))
+    site.wait_for_status("1 of 1 voters synced")
+
+    check_followers(site.run(steps(page, "add")), "lock-b", "lock-c")
     site.check_recovered(token)
     assert "3 of 3 voters" in site.run("fairlock status")
 
@@ -515,8 +704,9 @@ def test_mode_changes_keep_tokens_increasing(site):
     assert raft_token > token
 
     # Each step runs in a new shell, as it might after the wait for the leases.
-    for step in TO_PRIORITY:
-        site.run(steps(page, step))
+    site.run(steps(page, "to-priority"))
+    site.run(steps(page, "start-priority"))
+    assert re.search(r"role=active[\s\S]*term raised", site.run(steps(page, "raise-term")))
 
     # Locks do not survive this direction, so the same key can be acquired again.
     priority_token = site.hold_lock()

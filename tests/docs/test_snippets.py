@@ -35,6 +35,7 @@ PAGES = [
     "docs/raft-mode.md",
     "docs/recipes.md",
     "docs/runbooks/change-mode.md",
+    "docs/runbooks/lost-everything.md",
     "docs/runbooks/lost-majority.md",
     "docs/runbooks/replace-node.md",
     "docs/runbooks/rotate.md",

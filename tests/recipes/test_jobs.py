@@ -16,12 +16,16 @@ def test_cron_job_runs_once(sandbox, client):
     job.write_text("#!/bin/sh\necho report\n")
     job.chmod(0o755)
 
-    crontab = sandbox.map_ports((RECIPES / "cron/crontab").read_text())
-    crontab = crontab.replace("/usr/local/bin", str(sandbox.home))
-    *variables, entry = crontab.replace("locks.example.com", "127.0.0.1").splitlines()
+    crontab = (RECIPES / "cron/crontab").read_text().replace("/usr/local/bin", str(sandbox.home))
+    *variables, entry = crontab.splitlines()
 
     # cron passes on almost nothing but the crontab's own variables.
     env = {"PATH": "/usr/bin:/bin"} | dict(line.split("=") for line in variables)
+
+    # This server has neither TLS nor users. tests/docs/test_hosts.py runs the crontab unchanged.
+    del env["FAIRLOCK_CA_FILE"], env["FAIRLOCK_SECRET_FILE"]
+    env["FAIRLOCK_SERVERS"] = sandbox.env["FAIRLOCK_SERVERS"]
+
     command = entry.split(maxsplit=5)[5]  # It follows the five fields of the schedule.
 
     def run_job():
