@@ -20,9 +20,9 @@
 //! acknowledged. Otherwise a crash interrupted the write, which was never acknowledged.
 //!
 //! The file `synced` records which frames have been fsynced. It is written after each fsync of the
-//! log and before the acknowledgement, but is not fsynced itself, so it costs neither a second
-//! fsync nor a second page per write. Power loss can leave it out of date, so each frame also
-//! records the last frame that was fsynced before it.
+//! log and before the acknowledgement, but is fsynced only while the log is idle, so it costs
+//! neither a second fsync nor a second page per write. Power loss can leave it out of date, so each
+//! frame also records the last frame that was fsynced before it.
 
 use crate::disk::{File, RaftDisk};
 use crate::types::{decode, encode, lock};
@@ -292,6 +292,13 @@ impl RaftLogWriter {
         let (log, last) = self.files.replace(LOG, self.last + 1, records)?;
         self.log = log;
         self.record_synced(last)
+    }
+
+    /// Rewrites and fsyncs the file [`SYNCED`], so that the caller can time the disk. No file
+    /// changes or grows. The write is needed because an fsync of a clean file may skip the disk.
+    pub(crate) fn check_disk(&mut self) -> io::Result<()> {
+        self.record_synced(self.last)?;
+        self.files.write(SYNCED, || self.synced_file.sync())
     }
 
     /// Makes `last` the log's last frame, and records in the file [`SYNCED`] that it is durable.

@@ -2,7 +2,8 @@
 //!
 //! A write changes the contents in memory at once, and queues a [`WriteJob`]. The task
 //! [`write_jobs`] writes all queued jobs with one fsync, and then runs their callbacks. It also
-//! times each write, so that the node can report a slow disk.
+//! times each write, so that the node can report a slow disk. While the log is idle, it times a
+//! *disk check* instead.
 
 use crate::files::RaftLogWriter;
 use crate::runtime::spawn_blocking;
@@ -198,18 +199,13 @@ async fn write_jobs(
     slow_after: Duration,
 ) {
     let mut jobs = Vec::new();
-    let mut was_slow = false;
 
     loop {
-        // Take all queued jobs.
+        // Take all queued jobs. Only a write shows that the disk has stalled or recovered, and
+        // reads cause none. So if no job arrives, continue with a disk check.
         let receive = receiver.recv_many(&mut jobs, usize::MAX);
-        let received = if was_slow {
-            // Only a fast write clears `slow_from`. If no job arrives, continue with an empty
-            // batch, whose write shows whether the disk has recovered.
-            timeout(slow_after, receive).await.ok()
-        } else {
-            Some(receive.await)
-        };
+        let received = timeout(slow_after, receive).await.ok();
+        let is_idle = received.is_none();
         let is_closed = received == Some(0);
         if is_closed {
             return;
@@ -234,14 +230,14 @@ async fn write_jobs(
         let task = spawn_blocking(move || {
             match replacement {
                 Some(_) => writer.replace(&writes)?,
+                None if is_idle => writer.check_disk()?,
                 None => writer.append(&writes)?,
             }
             io::Result::Ok(writer)
         });
         let result = task.await.unwrap_or_else(|panic| Err(panic.into()));
 
-        was_slow = Instant::now() >= deadline;
-        if !was_slow {
+        if Instant::now() < deadline {
             *lock(&slow_from) = None;
         }
 

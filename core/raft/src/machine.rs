@@ -206,6 +206,11 @@ impl Machine {
         }
     }
 
+    /// Returns the epoch of the last `Begin` that has been applied.
+    pub(crate) fn epoch(&self) -> u64 {
+        lock(&self.state).epoch
+    }
+
     /// Omits the application's own proposal from the next update.
     pub(crate) fn mark_delivered(&self, index: u64) {
         if let Undelivered::Payloads(undelivered) = &mut lock(&self.state).undelivered {

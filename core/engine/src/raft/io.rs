@@ -25,7 +25,7 @@ pub enum RaftEvent {
         /// The new epoch.
         epoch: u64,
     },
-    /// A majority has fsynced the proposal.
+    /// A majority has fsynced the proposal or, if it was empty, has confirmed the leadership.
     Committed,
     /// Leadership will be transferred after [`RaftRequest::Frozen`].
     Freeze,
@@ -42,7 +42,8 @@ pub enum RaftEvent {
 /// A message to the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RaftRequest {
-    /// Commit a payload in this epoch. An empty one confirms leadership. At most one is pending.
+    /// Commit a payload in this epoch. At most one is pending. An empty one is not stored: the log
+    /// only confirms that no other epoch had begun when it was proposed.
     Propose {
         /// The epoch in which the changes were made. They are ignored if it has ended.
         epoch: u64,

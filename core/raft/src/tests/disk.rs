@@ -58,6 +58,8 @@ struct State {
     failing_file: Option<&'static str>,
     /// See [`MemoryDisk::fail_create`].
     uncreatable_file: Option<&'static str>,
+    /// The number of fsyncs of files.
+    fsyncs: u64,
     fsync_time: Duration,
     fsync_time_changed: Arc<Notify>,
 }
@@ -96,6 +98,10 @@ impl MemoryDisk {
     /// Makes the creation of a file fail.
     pub(super) fn fail_create(&self, name: &'static str) {
         lock(&self.0).uncreatable_file = Some(name);
+    }
+
+    pub(super) fn fsyncs(&self) -> u64 {
+        lock(&self.0).fsyncs
     }
 
     pub(super) fn fsync_time(&self) -> Duration {
@@ -246,6 +252,7 @@ impl File for MemoryFile {
             }
 
             inode.synced.clone_from(&inode.data);
+            state.fsyncs += 1;
             Ok(())
         })
     }

@@ -114,6 +114,11 @@ async fn run(seed: u64) -> u64 {
     for _ in 0..FAULTS {
         inject(&mut world).await;
 
+        // In every other run, the leaders also read. A restart clears this flag.
+        for node in &mut world.nodes {
+            node.app.reading = seed % 2 == 1;
+        }
+
         let limit = if world.rng.bool() {
             MAX_SHORT_PAUSE_MILLIS
         } else {

@@ -37,6 +37,7 @@ mod modes;
 mod partitions;
 #[cfg(target_os = "linux")]
 mod ports;
+mod reads;
 mod reconfigure;
 mod recover;
 mod relays;

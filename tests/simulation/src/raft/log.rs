@@ -38,10 +38,10 @@ impl Log {
         }
     }
 
-    /// Commits the pending proposal, if there is one.
+    /// Commits the pending proposal, if there is one. An empty one adds no entry.
     pub(super) fn commit(&mut self) {
         let batch = self.proposed.take();
-        self.batches.extend(batch);
+        self.batches.extend(batch.filter(|data| !data.is_empty()));
     }
 
     /// Begins an epoch, after committing or discarding the last proposal of the previous one.

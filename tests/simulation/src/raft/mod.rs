@@ -131,8 +131,9 @@ impl RaftModel {
                 Phase::Leading(current) | Phase::Freezing { epoch: current, .. }
                     if epoch == current =>
                 {
+                    let needs_fsync = !data.is_empty();
                     self.log.propose(epoch, data, &mut self.coverage);
-                    self.start_write(network, node);
+                    self.start_write(network, node, needs_fsync);
                 }
                 _ => self.coverage.hit(Case::RequestAfterEpoch),
             },
@@ -249,7 +250,8 @@ impl RaftModel {
 
         match phase {
             Phase::Following if leads && !leaving => {
-                self.start_write(network, node);
+                let needs_fsync = true;
+                self.start_write(network, node, needs_fsync);
                 self.replicas[node].thread.phase = Phase::Beginning;
             }
             Phase::Following => {
@@ -346,9 +348,13 @@ impl RaftModel {
         self.send(node, RaftEvent::HandoffEnded(result));
     }
 
-    /// Sends an entry to the followers.
-    fn start_write(&mut self, network: &Network, node: usize) {
-        let due = self.now + self.delay(network, node) + self.replicas[node].fsync_time;
+    /// Sends the followers an entry, or the heartbeat that confirms an empty proposal.
+    fn start_write(&mut self, network: &Network, node: usize, needs_fsync: bool) {
+        let mut due = self.now + self.delay(network, node);
+        if needs_fsync {
+            due += self.replicas[node].fsync_time;
+        }
+
         let thread = &mut self.replicas[node].thread;
         thread.write = Some(Write {
             due,

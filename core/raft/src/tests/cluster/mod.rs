@@ -4,4 +4,5 @@ mod disk_faults;
 mod failover;
 mod handoff;
 mod membership;
+mod reads;
 mod replication;

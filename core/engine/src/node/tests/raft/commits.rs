@@ -88,7 +88,7 @@ fn reads_confirm_leadership() {
     commit(&mut node);
     let grant = node.read(client);
 
-    // None of these requests changes anything, so each waits for an empty entry.
+    // None of these requests changes anything, so each waits for an empty batch.
     let key_and_token = grant.strip_prefix("A ").expect("a grant");
     let shorter_renewal = format!("K {key_and_token} 1");
     for (line, reply) in [

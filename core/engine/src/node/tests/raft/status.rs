@@ -93,6 +93,11 @@ fn counts_commit_times_and_leader_changes() {
     // The leader's first entry commits at once, and its second after 0.25 s.
     let mut node = leader();
     let client = node.connect();
+    node.request(client, "A k 30 0");
+    node.advance(250);
+    commit(&mut node);
+
+    // A read adds no entry, and does not count.
     node.request(client, "I k");
     node.advance(250);
     commit(&mut node);
