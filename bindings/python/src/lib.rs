@@ -25,6 +25,7 @@
 #![forbid(unsafe_code)]
 
 mod blocking;
+mod blocks;
 mod call;
 mod client;
 mod convert;
@@ -46,9 +47,10 @@ mod _native {
 
     #[pymodule_export]
     use crate::{
-        call::Call, client::Client, exit::forget_stderr, exit::stop_clients, lock::Lock,
-        log::drain_log, log::notify_log, queue::CompletionQueue, scope::Scope, scope::ScopeBlock,
-        scope::current_task, server::Server,
+        blocks::EnclosingBlocks, blocks::OpenBlocks, call::Call, client::Client,
+        exit::forget_stderr, exit::stop_clients, lock::Lock, log::drain_log, log::notify_log,
+        queue::CompletionQueue, scope::Scope, scope::ScopeBlock, scope::current_task,
+        server::Server,
     };
 
     #[pymodule_export]

@@ -3,6 +3,8 @@
 import asyncio
 import contextlib
 import contextvars
+import random
+import sys
 from typing import Any
 
 import pytest
@@ -128,6 +130,84 @@ async def test_current_lock(scope: Any, other: fairlock.Client) -> None:
         assert fairlock.current_lock() is outer
     with pytest.raises(RuntimeError, match="outside"):
         fairlock.current_lock()
+
+
+@both
+async def test_scope_does_not_visit_the_blocks_of_other_keys(
+    scope: Any, other: fairlock.Client
+) -> None:
+    depth = 200
+
+    async def count_calls(key: str) -> int:
+        """Return how many functions of the scope's module one block calls."""
+        calls = 0
+
+        def profile(frame: Any, event: str, _argument: object) -> None:
+            nonlocal calls
+            if event == "call" and frame.f_globals.get("__name__") == "fairlock._scope":
+                calls += 1
+
+        sys.setprofile(profile)
+        try:
+            async with scope(key, reentrant=True) as lock:
+                assert fairlock.current_lock() is lock
+        finally:
+            sys.setprofile(None)
+        return calls
+
+    async with contextlib.AsyncExitStack() as stack:
+        await stack.enter_async_context(scope("outermost"))
+        acquiring = await count_calls("free")
+        reentering = await count_calls("outermost")
+
+        for number in range(depth):
+            await stack.enter_async_context(scope(f"key:{number}"))
+        assert await count_calls("free") == acquiring
+        assert await count_calls("outermost") == reentering
+        assert await count_calls(f"key:{depth // 2}") == reentering
+
+
+def test_contexts_see_only_their_own_and_inherited_blocks(client: fairlock.Client) -> None:
+    """Contexts are copied and begin blocks at random, and the blocks end in any order."""
+    steps = 400
+    rng = random.Random(0)
+    open_scopes: dict[str, Any] = {}
+    # Each context with the keys of the blocks that it has begun or inherited, outermost first.
+    contexts: list[tuple[contextvars.Context, list[str]]] = [(contextvars.Context(), [])]
+
+    def check(keys: list[str]) -> None:
+        enclosing = [key for key in keys if key in open_scopes]
+        if enclosing:
+            assert fairlock.current_lock().key == enclosing[-1]
+        else:
+            pytest.raises(RuntimeError, fairlock.current_lock)
+
+        # Only an enclosing block is a deadlock. Any other merely makes the key busy.
+        for key in open_scopes:
+            expected = fairlock.WouldDeadlock if key in enclosing else fairlock.WaitTimeout
+            with pytest.raises(expected), client.lock(key, blocking=False):
+                pass
+
+    max_open = 8
+    for step in range(steps):
+        context, keys = rng.choice(contexts[-4:])  # Recent ones, so that blocks nest.
+        action = rng.choice(["copy", "begin", "begin", "end"])
+        if action == "copy":
+            contexts.append((context.copy(), keys.copy()))
+        elif action == "begin" and len(open_scopes) < max_open:
+            key = f"key:{step}"
+            open_scopes[key] = client.lock(key)
+            context.run(open_scopes[key].__enter__)
+            keys.append(key)
+        elif open_scopes:
+            key = rng.choice(list(open_scopes))
+            open_scopes.pop(key).__exit__(None, None, None)
+
+        context, keys = rng.choice(contexts[-4:])
+        context.run(check, keys)
+
+    for scope in open_scopes.values():
+        scope.__exit__(None, None, None)
 
 
 @pytest.mark.parametrize("inherits", ["0", "1"])

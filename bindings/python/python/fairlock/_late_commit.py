@@ -57,7 +57,7 @@ class Transaction:
         """Remember the locks of the blocks that enclose a statement."""
         self._has_written |= writes
 
-        for entry in enclosing_blocks():
+        for entry in reversed(list(enclosing_blocks())):
             lock = entry.lock
             block = None if lock is None else _blocks.get(lock)
             if block is None:
