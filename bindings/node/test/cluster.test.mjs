@@ -61,6 +61,32 @@ for (const method of ['stop', 'kill']) {
     assert.ok(later.token > lock.token)
     await later.release()
   })
+
+  test(`the queue keeps its order across ${method}() of the active node`, async (t) => {
+    // The grace period is generous, so that a busy machine costs no waiter its position.
+    const nodes = await startCluster(t, 2, { failoverGraceMs: 30_000 })
+    const peers = [...nodes.keys()]
+    const holder = newClient(t, peers)
+    const lock = await holder.acquire('order:42')
+
+    // Enough waiters that they are unlikely to reconnect in their order by chance.
+    const positions = [1, 2, 3, 4, 5, 6]
+    const granted = []
+    const waiters = []
+    for (const position of positions) {
+      waiters.push(newClient(t, peers).withLock('order:42', () => granted.push(position)))
+      await waitForWaiters(holder, 'order:42', position)
+    }
+
+    // Only a grant waits for the standby, which then also has the earlier changes to the queue.
+    await holder.withLock('barrier', () => {})
+    await nodes.get(peers[0])[method]()
+    await waitForActive(peers[1], { standbys: 0 })
+
+    assert.equal(await lock.release(), true)
+    await Promise.all(waiters)
+    assert.deepEqual(granted, positions)
+  })
 }
 
 test('freeAddress returns distinct unused addresses', async () => {

@@ -1,5 +1,6 @@
 """The embedded cluster of `fairlock.testing`: its addresses and settings, and failover."""
 
+import contextlib
 import threading
 from pathlib import Path
 
@@ -68,6 +69,36 @@ def test_holder_and_waiter_survive_failover(fairlock_cluster: Cluster, method: s
 
         assert lock.release()
         assert waiting.granted().token > lock.token
+
+
+@pytest.mark.parametrize("method", ["stop", "kill"])
+def test_queue_keeps_its_order_across_failover(method: str) -> None:
+    # Enough waiters that they are unlikely to reconnect in their order by chance.
+    waiter_count = 6
+
+    with contextlib.ExitStack() as stack:
+        # The grace period is generous, so that a busy machine costs no waiter its position.
+        cluster = stack.enter_context(Cluster(2, failover_grace=TIMEOUT))
+        first, second = cluster.addresses
+        holder = stack.enter_context(fairlock.Client(cluster.addresses))
+        lock = holder.acquire("order:42")
+
+        waiters: list[BackgroundAcquire] = []
+        for _ in range(waiter_count):
+            client = stack.enter_context(fairlock.Client(cluster.addresses))
+            waiters.append(BackgroundAcquire(client, "order:42"))
+            until(lambda: holder.waiters("order:42").count == len(waiters))
+
+        # Only a grant waits for the standby, which then also has the earlier changes to the queue.
+        holder.acquire("barrier").release()
+        getattr(cluster, method)(first)
+        assert cluster.active() == second
+
+        # A waiter that had moved ahead would keep the key from the one that is due.
+        for waiter in waiters:
+            assert lock.release()
+            lock = waiter.granted()
+        assert lock.release()
 
 
 def test_restarted_node_preempts() -> None:

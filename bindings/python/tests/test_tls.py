@@ -10,6 +10,7 @@ import trustme
 
 import fairlock
 from fairlock.testing import Cluster
+from test_fork import check
 
 # With TLS, the secret that authenticates peers must have at least 16 bytes.
 CLUSTER_SECRET = "s" * 16
@@ -98,6 +99,36 @@ def test_cluster_forms_with_mutual_tls(files: Path) -> None:
         size=2, tls_cert=cert, tls_key=key, tls_client_ca=ca, secret=CLUSTER_SECRET
     ) as cluster:
         assert cluster.active() == cluster.addresses[0]
+
+
+def test_parent_keeps_its_sessions_after_a_fork(files: Path) -> None:
+    """A record from a child, such as its `close_notify`, would break the parent's session."""
+    source = f"""
+        from pathlib import Path
+
+        def sockets():
+            paths = [f"/dev/fd/{{name}}" for name in os.listdir("/dev/fd")]
+            return {{os.stat(path).st_ino for path in paths if Path(path).is_socket()}}
+
+        def use_client():
+            assert client.try_acquire("held") is None
+            client.acquire("free", wait=TIMEOUT).release()
+
+        client = fairlock.Client(ca_file={str(files / "ca.pem")!r})
+        held = client.acquire("held")
+        until(lambda: client.status().connections == 2)
+        before = sockets()
+
+        # The client would recover from a broken session, but on a new socket.
+        for work in [use_client, client.close, gc.collect, lambda: os._exit(0)]:
+            join(fork(work))
+            use_client()
+            assert sockets() == before
+
+        assert held.release()
+    """
+    with fairlock.Server(tls_cert=files / "server.pem", tls_key=files / "server.key") as server:
+        check(source, server.address)
 
 
 def test_untrusted_or_plaintext_server_is_rejected(files: Path) -> None:

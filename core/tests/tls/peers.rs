@@ -8,6 +8,7 @@ use fairlock::{Client, Role, Server};
 use fairlock_test_support::certificates::{Authority, CertOptions};
 use fairlock_test_support::{TIMEOUT, eventually};
 use std::fs;
+use std::sync::mpsc;
 use std::time::Duration;
 
 /// A short `discovery_timeout`, for a node that must start without its peer.
@@ -96,6 +97,40 @@ fn standby_has_the_lock_after_the_active_node_stops() {
     );
     assert_eq!(lock.release().block(), Ok(true));
     second.stop_blocking().unwrap();
+}
+
+#[test]
+fn handoff_moves_the_holder_and_the_waiter() {
+    let fixture = Fixture::new();
+    let addresses = addresses();
+    let _first = node_with(Settings::default(), &fixture, &addresses, 0, "server");
+    let _second = node_with(Settings::default(), &fixture, &addresses, 1, "server");
+
+    // The clients know only the first node, so they must verify the node to which it redirects.
+    let holder = new_client(&fixture, &addresses[0], "ca.pem");
+    let waiter = new_client(&fixture, &addresses[0], "ca.pem");
+    let lock = holder.acquire("k").block().unwrap();
+    let (sender, granted) = mpsc::channel();
+    let acquire = waiter.acquire("k");
+    acquire.submit(move |result| drop(sender.send(result)));
+    eventually("the waiter", || {
+        holder.waiters("k", 1).block().unwrap().count == 1
+    });
+    eventually("a synced standby", || {
+        holder.status().block().unwrap().standbys == [addresses[1].clone()]
+    });
+
+    // The nodes swap their roles, so replication now runs in the other direction.
+    holder.handoff(&addresses[1]).block().unwrap();
+    let direct = new_client(&fixture, &addresses[1], "ca.pem");
+    eventually("the first node to be a synced standby", || {
+        direct.status().block().unwrap().standbys == [addresses[0].clone()]
+    });
+
+    // The second node has the lock, and passes it to the waiter.
+    assert_eq!(lock.release().block(), Ok(true));
+    let next = granted.recv_timeout(TIMEOUT).unwrap().unwrap();
+    assert!(next.token() > lock.token());
 }
 
 #[test]

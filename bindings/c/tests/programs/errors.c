@@ -233,6 +233,57 @@ static void call_after_server_has_gone(void)
     fairlock_client_close(client);
 }
 
+static void grant_and_release(FILE *out, char op, const char *key, const char *tag)
+{
+    reply_to_acquire_only(out, op, key, tag);
+    if (op == 'R')
+        fprintf(out, "R %s ok %s\n", key, tag);
+}
+
+/* Makes writes fail with EPIPE on this process's connections to `mock`. Returns their number. */
+static int break_connections_to(const struct mock_server *mock)
+{
+    enum { MAX_DESCRIPTORS = 1024 }; /* Far more than this program opens. */
+    int port = atoi(strrchr(mock->address, ':') + 1);
+    int broken = 0;
+
+    for (int fd = 0; fd < MAX_DESCRIPTORS; fd++) {
+        struct sockaddr_in peer;
+        socklen_t length = sizeof peer;
+        if (getpeername(fd, (struct sockaddr *)&peer, &length) != 0)
+            continue;
+        if (peer.sin_family == AF_INET && ntohs(peer.sin_port) == port) {
+            CHECK(shutdown(fd, SHUT_WR) == 0);
+            broken += 1;
+        }
+    }
+    return broken;
+}
+
+/*
+ * A call writes its request on the caller's thread, which does not block SIGPIPE. The mock keeps
+ * its side of a connection open, so the client detects the failure only by that write.
+ */
+static void provoke_sigpipe_in_client(void)
+{
+    struct mock_server mock;
+    fairlock_lock *lock;
+
+    mock_start(&mock, grant_and_release);
+    fairlock_client *client = open_client_at(mock.address);
+    OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
+
+    /* Each call fails to write, and succeeds on a new connection. */
+    CHECK(break_connections_to(&mock) > 0);
+    OK(fairlock_release(lock));
+    CHECK(break_connections_to(&mock) > 0);
+    OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
+
+    OK(fairlock_release(lock));
+    fairlock_client_close(client);
+    mock_stop(&mock);
+}
+
 /* Sends two acquires and three status requests, and resets the connection without reading. */
 static void send_requests_and_reset(const fairlock_server *server)
 {
@@ -277,6 +328,7 @@ static void process_survives_broken_connections(void)
 {
     CHECK(signal(SIGPIPE, SIG_DFL) != SIG_ERR);
     call_after_server_has_gone();
+    provoke_sigpipe_in_client();
     provoke_sigpipe_in_server();
 }
 
