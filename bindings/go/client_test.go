@@ -117,7 +117,7 @@ func TestGoroutinesExcludeEachOtherWhileSomeCancel(t *testing.T) {
 // This test is not parallel, because it counts the threads of the whole process.
 func TestWaitersNeedNoThreads(t *testing.T) {
 	client := fairlocktest.NewClient(t)
-	lock := must(client.Acquire(t.Context(), "k"))
+	lock := must(client.Acquire(t.Context(), "k"))(t)
 
 	ctx, cancel := context.WithCancel(t.Context())
 	var waiters sync.WaitGroup
@@ -162,7 +162,7 @@ func TestMemoryIsReused(t *testing.T) {
 	prefix := strings.Repeat("k", prefixBytes)
 	runRound := func() {
 		for i := range keysPerRound {
-			mustSucceed(client.Do(t.Context(), fmt.Sprint(prefix, i), nothing))
+			wantError(t, client.Do(t.Context(), fmt.Sprint(prefix, i), nothing), nil)
 		}
 	}
 

@@ -11,7 +11,7 @@ import (
 func TestLeaseClockIsUptime(t *testing.T) {
 	before := fairlock.LeaseClock()
 	var uptime float64
-	must(fmt.Sscan(string(must(os.ReadFile("/proc/uptime"))), &uptime))
+	must(fmt.Sscan(string(must(os.ReadFile("/proc/uptime"))(t)), &uptime))(t)
 	after := fairlock.LeaseClock()
 
 	// Allow a second for rounding.

@@ -23,7 +23,7 @@ func TestLeaseEndsDuringSuspend(t *testing.T) {
 		return err
 	})
 	receive(t, server.requests).grant()
-	mustSucceed(receive(t, acquired))
+	wantError(t, receive(t, acquired), nil)
 
 	// Let the timer fire that the call has set for its next ping.
 	const busyPingInterval = time.Second

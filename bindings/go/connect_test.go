@@ -69,7 +69,7 @@ func TestReconnectsToLastAddressesDuringDNSOutage(t *testing.T) {
 
 			// The first connections fill the cache.
 			client := newClient(t, fairlock.Config{Servers: "locks.test:" + port})
-			mustSucceed(client.Connect(t.Context()))
+			wantError(t, client.Connect(t.Context()), nil)
 			server.awaitConnections(t)
 
 			// During the outage, the client tries a lookup, and then uses the cached addresses.
@@ -135,7 +135,7 @@ func TestResetsSilentConnection(t *testing.T) {
 	newClient(t, fairlock.Config{Servers: listener.Addr().String()})
 
 	// The handshake gets no reply, so the client gives up after the default ConnectTimeout.
-	conn := must(listener.Accept())
+	conn := must(listener.Accept())(t)
 	_, err := io.ReadAll(conn)
 	wantError(t, err, syscall.ECONNRESET)
 }

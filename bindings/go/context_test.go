@@ -43,7 +43,7 @@ func TestDeadlineTellsContentionFromOutage(t *testing.T) {
 	server := fairlocktest.Start(t)
 	// Every limit other than the context's deadline is an hour, so that only the context ends a call.
 	client := newClient(t, fairlock.Config{Servers: server.Addr, RetryFor: time.Hour})
-	token := must(client.Acquire(t.Context(), "k", fairlock.Lease(time.Hour))).Detach()
+	token := must(client.Acquire(t.Context(), "k", fairlock.Lease(time.Hour)))(t).Detach()
 
 	// While the key is held, the deadline ends the call as a timeout, whatever the options.
 	for _, option := range []fairlock.Option{
@@ -78,7 +78,7 @@ func TestDeadlineWithoutReplyIsNotContention(t *testing.T) {
 	t.Parallel()
 	// The mock completes the handshake, but never replies to the acquire.
 	client := newClient(t, fairlock.Config{Servers: newMock(t).addr})
-	mustSucceed(client.Connect(t.Context()))
+	wantError(t, client.Connect(t.Context()), nil)
 
 	err := doWithin(client, shortDeadline, "k")
 	wantError(t, err, context.DeadlineExceeded)
@@ -95,7 +95,7 @@ func TestDistantDeadlineChangesNothing(t *testing.T) {
 	wantError(t, doWithin(client, overACentury, "k"), nil)
 
 	// The key is held, and the Wait ends first.
-	must(client.Acquire(t.Context(), "k")).Detach()
+	must(client.Acquire(t.Context(), "k"))(t).Detach()
 	err := doWithin(client, time.Hour, "k", fairlock.Wait(10*time.Millisecond))
 	wantError(t, err, fairlock.ErrWaitTimeout)
 	wantEqual(t, errors.Is(err, context.DeadlineExceeded), false)
@@ -123,7 +123,7 @@ func TestContextBoundsOnlyTheWait(t *testing.T) {
 	client := fairlocktest.NewClient(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	const lease = 3 * time.Second // Long enough for a busy machine to renew it in time.
-	lock := must(client.Acquire(ctx, "k", fairlock.Lease(lease), fairlock.KeepAlive()))
+	lock := must(client.Acquire(ctx, "k", fairlock.Lease(lease), fairlock.KeepAlive()))(t)
 
 	// Cancellation ends a wait.
 	waiter := acquireLater(ctx, client, "k")
@@ -134,7 +134,7 @@ func TestContextBoundsOnlyTheWait(t *testing.T) {
 	// It prevents an acquire, even of a free key.
 	_, err := client.Acquire(ctx, "free")
 	wantEqual(t, err, context.Canceled)
-	wantEqual(t, must(client.Locked(t.Context(), "free")), false)
+	wantEqual(t, must(client.Locked(t.Context(), "free"))(t), false)
 
 	// The lock is still renewed, so another acquire times out although it waits beyond the lease.
 	const margin = 500 * time.Millisecond
@@ -143,5 +143,5 @@ func TestContextBoundsOnlyTheWait(t *testing.T) {
 
 	// The cancelled context does not prevent the release.
 	wantError(t, lock.Release(ctx), nil)
-	wantEqual(t, must(client.Locked(t.Context(), "k")), false)
+	wantEqual(t, must(client.Locked(t.Context(), "k"))(t), false)
 }

@@ -33,7 +33,7 @@ func TestRepliesPrecedeTimeoutsAfterPause(t *testing.T) {
 		server := newMock(t)
 		config.Servers = server.addr
 		client := newClient(t, config)
-		mustSucceed(client.Connect(t.Context()))
+		wantError(t, client.Connect(t.Context()), nil)
 
 		acquired := background(func() error {
 			_, err := client.Acquire(t.Context(), "k", fairlock.Wait(wait))
@@ -98,7 +98,7 @@ func TestBusyProcessRenewsWithoutWarnings(t *testing.T) {
 	} {
 		config.Logger = logs.logger(slog.LevelWarn)
 		client := newClient(t, config)
-		lock := must(client.Acquire(t.Context(), "k", fairlock.Lease(time.Hour)))
+		lock := must(client.Acquire(t.Context(), "k", fairlock.Lease(time.Hour)))(t)
 		defer lock.Release(t.Context())
 		locks = append(locks, lock)
 	}
@@ -149,7 +149,7 @@ func TestExpiryIsReportedWhileReadsStall(t *testing.T) {
 	t.Parallel()
 	client := fairlocktest.NewClient(t)
 	// An explicit lease is not renewed, so it expires during the stall.
-	lock := must(client.Acquire(t.Context(), "k", fairlock.Lease(time.Second)))
+	lock := must(client.Acquire(t.Context(), "k", fairlock.Lease(time.Second)))(t)
 
 	// The session postpones its timeouts until it has read the connections. The expiry must end the
 	// lock's context regardless.

@@ -21,7 +21,7 @@ func TestObserverFollowsLeaderUntilClose(t *testing.T) {
 	defer stop()
 	observe := func() *fairlock.Leader {
 		leader, err, _ := next()
-		return must(leader, err)
+		return must(leader, err)(t)
 	}
 
 	// The election has no leader at first.
@@ -35,7 +35,7 @@ func TestObserverFollowsLeaderUntilClose(t *testing.T) {
 		// Closing the client ends the context, but the leader resigns only when the body returns.
 		client.Close()
 		receive(t, ctx.Done())
-		wantEqual(t, *must(observer.Election("e").Leader(t.Context())), want)
+		wantEqual(t, *must(observer.Election("e").Leader(t.Context()))(t), want)
 		return nil
 	})
 	wantEqual(t, wantError(t, err, fairlock.ErrLockLost).Reason, fairlock.LostClosed)
@@ -75,7 +75,7 @@ func TestLeadThatRacesWithCloseResigns(t *testing.T) {
 
 	// The key is free without waiting for an expiry.
 	other := server.NewClient(t)
-	wantEqual(t, must(other.Locked(t.Context(), "e")), false)
+	wantEqual(t, must(other.Locked(t.Context(), "e"))(t), false)
 }
 
 func TestEveryCloseWaitsForLeadToResign(t *testing.T) {
@@ -97,14 +97,19 @@ func TestEveryCloseWaitsForLeadToResign(t *testing.T) {
 
 	// Several goroutines close the client at once. Each finds the key free when its Close returns.
 	const closers = 3
-	held := make(chan bool)
+	type result struct {
+		isHeld bool
+		err    error
+	}
+	results := make(chan result, closers)
 	for range closers {
 		go func() {
 			client.Close()
-			held <- must(other.Locked(context.Background(), "e"))
+			isHeld, err := other.Locked(context.Background(), "e")
+			results <- result{isHeld, err}
 		}()
 	}
 	for range closers {
-		wantEqual(t, receive(t, held), false)
+		wantEqual(t, receive(t, results), result{isHeld: false})
 	}
 }

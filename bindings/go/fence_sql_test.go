@@ -11,10 +11,10 @@ import (
 func TestFenceSQLDescribesOnlyAHeldLockInAKnownDialect(t *testing.T) {
 	t.Parallel()
 	client := newClient(t, fairlock.Config{Servers: fairlocktest.Start(t).Addr, Namespace: "app/"})
-	lock := must(client.Acquire(t.Context(), "k"))
+	lock := must(client.Acquire(t.Context(), "k"))(t)
 
 	for _, dialect := range []fairlock.Dialect{fairlock.PostgreSQL, fairlock.MySQL, fairlock.SQLite} {
-		fence := must(lock.FenceSQL(dialect))
+		fence := must(lock.FenceSQL(dialect))(t)
 		wantText(t, fence.Table, "CREATE TABLE fairlock_fence")
 		// The claim has the key in hexadecimal, with its namespace.
 		wantText(t, fence.Claim, fmt.Sprintf("%x", "app/k"))

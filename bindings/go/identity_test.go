@@ -46,7 +46,7 @@ func TestIdleClientReseedsTags(t *testing.T) {
 		wantError(t, receive(t, done), nil)
 
 		digits := request.tag()[1:] // without the sigil
-		return must(strconv.ParseInt(digits, 10, 64))
+		return must(strconv.ParseInt(digits, 10, 64))(t)
 	}
 
 	// Without reseeding, the second tag would closely follow the first. A random tag is very

@@ -19,11 +19,11 @@ func TestLogReportsGrantAndLoss(t *testing.T) {
 		Logger:  logs.logger(slog.LevelDebug),
 	})
 
-	lock := must(client.Acquire(t.Context(), "k"))
+	lock := must(client.Acquire(t.Context(), "k"))(t)
 	want := fmt.Sprintf("key=k token=%d outcome=granted duration=", lock.Token())
 	wantText(t, logs.await(t, "acquire"), want)
 
-	must(client.ForceRelease(t.Context(), "k"))
+	must(client.ForceRelease(t.Context(), "k"))(t)
 	wantText(t, logs.await(t, "lock_lost"), "level=WARN")
 	wantError(t, lock.Release(t.Context()), fairlock.ErrLockLost)
 }
@@ -39,13 +39,13 @@ func TestBlockedLoggerDelaysNothing(t *testing.T) {
 
 	// The lease is short enough to wait out, but leaves a busy machine time to renew it.
 	const lease = 3 * time.Second
-	lock := must(client.Acquire(t.Context(), "k", fairlock.Lease(lease), fairlock.KeepAlive()))
+	lock := must(client.Acquire(t.Context(), "k", fairlock.Lease(lease), fairlock.KeepAlive()))(t)
 
 	// Each round logs an acquire and a release, so the rounds overflow the 512 debug records that
 	// the queue accepts (half of maxQueuedRecords).
 	const rounds = 300
 	for range rounds {
-		mustSucceed(client.Do(t.Context(), "other", nothing))
+		wantError(t, client.Do(t.Context(), "other", nothing), nil)
 	}
 
 	// The lock is still renewed, so it outlasts its lease.
@@ -55,7 +55,7 @@ func TestBlockedLoggerDelaysNothing(t *testing.T) {
 	wantError(t, lock.Err(), nil)
 
 	// Cause a warning. Close returns although it cannot flush the log.
-	must(client.ForceRelease(t.Context(), "k"))
+	must(client.ForceRelease(t.Context(), "k"))(t)
 	closed := background(client.Close)
 	wantError(t, receive(t, closed), nil)
 
@@ -81,7 +81,7 @@ func TestCloseLogsHeldKeysBeforeItReturns(t *testing.T) {
 		Servers: fairlocktest.Start(t).Addr,
 		Logger:  slog.New(slog.NewTextHandler(&logs, nil)),
 	})
-	lock := must(client.Acquire(t.Context(), "invoice:42"))
+	lock := must(client.Acquire(t.Context(), "invoice:42"))(t)
 
 	client.Close()
 	line := logs.last.Load()

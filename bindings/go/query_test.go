@@ -30,7 +30,7 @@ func TestQueriesAndTokenCallsSeeTheSameGrant(t *testing.T) {
 		lease        = time.Hour
 	)
 	lock := must(client.Acquire(ctx, "gpu",
-		fairlock.Limit(holderLimit), fairlock.Weight(holderWeight), fairlock.Lease(lease)))
+		fairlock.Limit(holderLimit), fairlock.Weight(holderWeight), fairlock.Lease(lease)))(t)
 	acquireLater(ctx, client, "gpu", fairlock.Limit(waiterLimit), fairlock.Weight(waiterWeight))
 	awaitWaiters(t, client, "gpu", 1)
 
@@ -67,7 +67,7 @@ func TestQueriesAndTokenCallsSeeTheSameGrant(t *testing.T) {
 		Limit: waiterLimit, Weight: waiterWeight,
 	})
 
-	status := must(client.Status(ctx))
+	status := must(client.Status(ctx))(t)
 	wantEqual(t, status.Role, "active")
 	wantEqual(t, status.Node, server.Addr)
 	wantEqual(t, status.Held, 1)
@@ -78,9 +78,9 @@ func TestQueriesAndTokenCallsSeeTheSameGrant(t *testing.T) {
 
 	// The token alone can renew and release the grant, and is useless after the release.
 	token := lock.Detach()
-	wantEqual(t, must(client.Renew(ctx, "gpu", token, lease)), true)
-	wantEqual(t, must(client.Release(ctx, "gpu", token)), true)
-	wantEqual(t, must(client.Renew(ctx, "gpu", token, lease)), false)
+	wantEqual(t, must(client.Renew(ctx, "gpu", token, lease))(t), true)
+	wantEqual(t, must(client.Release(ctx, "gpu", token))(t), true)
+	wantEqual(t, must(client.Renew(ctx, "gpu", token, lease))(t), false)
 }
 
 // A result must stay readable when it is printed, logged as text or JSON, or marshalled.
@@ -105,7 +105,7 @@ func TestLoggedResultsShowKeyAndValue(t *testing.T) {
 		var text, structured strings.Builder
 		slog.New(slog.NewTextHandler(&text, nil)).Info("query", "result", test.result)
 		slog.New(slog.NewJSONHandler(&structured, nil)).Info("query", "result", test.result)
-		marshalled := must(json.Marshal(test.result))
+		marshalled := must(json.Marshal(test.result))(t)
 
 		for _, want := range test.want {
 			wantText(t, test.result, want)
@@ -127,12 +127,12 @@ func TestLocksListsAPrefixAcrossPages(t *testing.T) {
 	for i := range pageRows + 10 {
 		want = append(want, fmt.Sprintf("order:%04d", i))
 	}
-	must(client.Acquire(t.Context(), "other")).Detach()
-	must(client.AcquireAll(t.Context(), want, fairlock.Lease(time.Hour))).Detach()
+	must(client.Acquire(t.Context(), "other"))(t).Detach()
+	must(client.AcquireAll(t.Context(), want, fairlock.Lease(time.Hour)))(t).Detach()
 
 	var got []string
 	for holder, err := range client.Locks(t.Context(), "order:") {
-		got = append(got, must(holder, err).Key)
+		got = append(got, must(holder, err)(t).Key)
 	}
 	slices.Sort(got)
 	wantEqual(t, slices.Equal(got, want), true)

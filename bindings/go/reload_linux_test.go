@@ -23,8 +23,8 @@ func TestConnectsWhileSecretFileHangs(t *testing.T) {
 	server.awaitConnections(t)
 
 	// Opening a pipe blocks until it has a writer.
-	mustSucceed(os.Remove(path))
-	mustSucceed(syscall.Mkfifo(path, 0o600))
+	wantError(t, os.Remove(path), nil)
+	wantError(t, syscall.Mkfifo(path, 0o600), nil)
 	defer writeFile(t, path, "") // Unblock the client's read at the end.
 
 	// The client reconnects with the secret that it has already read.
@@ -43,9 +43,9 @@ func TestPipeIsReadOnceWhileOtherFilesReload(t *testing.T) {
 
 	// The key comes from a pipe, as with a shell's process substitution.
 	reader, writer, err := os.Pipe()
-	mustSucceed(err)
+	wantError(t, err, nil)
 	defer reader.Close()
-	must(writer.Write(must(os.ReadFile(current.keyFile))))
+	must(writer.Write(must(os.ReadFile(current.keyFile))(t)))(t)
 	writer.Close()
 
 	// Neither client trusts the server yet.

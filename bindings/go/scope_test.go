@@ -15,10 +15,12 @@ import (
 // An interrupted commit could take effect after the inner key had passed to its next holder.
 func TestOuterLossDoesNotInterruptNestedScopes(t *testing.T) {
 	t.Parallel()
-	for name, depose := range map[string]func(*fairlock.Client){
-		"taken": func(client *fairlock.Client) { must(client.ForceRelease(t.Context(), "e")) },
+	for name, depose := range map[string]func(*testing.T, *fairlock.Client){
+		"taken": func(t *testing.T, client *fairlock.Client) {
+			must(client.ForceRelease(t.Context(), "e"))(t)
+		},
 		// Close waits for the leader to resign, which happens only after the scopes have ended.
-		"closed": func(client *fairlock.Client) { go client.Close() },
+		"closed": func(_ *testing.T, client *fairlock.Client) { go client.Close() },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -27,9 +29,9 @@ func TestOuterLossDoesNotInterruptNestedScopes(t *testing.T) {
 			// The scope of "a" starts before the leadership is lost, and that of "b" after.
 			ranBoth := false
 			lead := func(leading context.Context, _ *fairlock.Lock) error {
-				lockB := must(client.Acquire(leading, "b"))
+				lockB := must(client.Acquire(leading, "b"))(t)
 				return client.Do(leading, "a", func(scopeA context.Context, lockA *fairlock.Lock) error {
-					depose(client)
+					depose(t, client)
 					receive(t, leading.Done())
 
 					return lockB.Do(leading, func(scopeB context.Context, _ *fairlock.Lock) error {
@@ -55,7 +57,7 @@ func TestLossEndsScopeAndJoinsItsError(t *testing.T) {
 	err := client.DoAll(t.Context(), []string{"b", "a"}, func(ctx context.Context, lock *fairlock.Lock) error {
 		wantEqual(t, slices.Equal(lock.Keys(), []string{"a", "b"}), true)
 
-		must(client.ForceRelease(t.Context(), "b"))
+		must(client.ForceRelease(t.Context(), "b"))(t)
 		receive(t, ctx.Done())
 		wantError(t, context.Cause(ctx), fairlock.ErrLockLost)
 		wantError(t, context.Cause(lock.Context()), fairlock.ErrLockLost)
@@ -67,7 +69,7 @@ func TestLossEndsScopeAndJoinsItsError(t *testing.T) {
 	wantEqual(t, loss.Reason, fairlock.LostTaken)
 
 	// The other key is released. The wait ends before its default lease of 30 s could expire.
-	eventually(t, func() bool { return !must(client.Locked(t.Context(), "a")) })
+	eventually(t, func() bool { return !must(client.Locked(t.Context(), "a"))(t) })
 }
 
 func TestScopeHoldsLockUntilBodyEnds(t *testing.T) {
@@ -86,13 +88,13 @@ func TestScopeHoldsLockUntilBodyEnds(t *testing.T) {
 		wantError(t, ctx.Err(), nil)
 		wantError(t, lock.Do(t.Context(), nothing), fairlock.ErrInvalidArgument)
 		wantError(t, lock.Renew(t.Context()), nil)
-		wantEqual(t, must(other.Locked(t.Context(), "k")), true)
+		wantEqual(t, must(other.Locked(t.Context(), "k"))(t), true)
 		return failure
 	})
 
 	// Do has released the lock, and returns the body's error unwrapped.
 	wantEqual(t, err, failure)
-	wantEqual(t, must(other.Locked(t.Context(), "k")), false)
+	wantEqual(t, must(other.Locked(t.Context(), "k"))(t), false)
 }
 
 func TestContextsHaveOnlyTheCallersValues(t *testing.T) {
@@ -105,7 +107,7 @@ func TestContextsHaveOnlyTheCallersValues(t *testing.T) {
 		return client.Do(ctx, "k", fn)
 	}
 	lockDo := func(ctx context.Context, fn body) error {
-		lock := must(client.Acquire(ctx, "k"))
+		lock := must(client.Acquire(ctx, "k"))(t)
 		return lock.Do(ctx, fn)
 	}
 
@@ -138,7 +140,7 @@ func TestGrantThatRacesWithCancellationIsReleased(t *testing.T) {
 	racing := &hookContext{Context: ctx, hook: cancel}
 	err := client.Do(racing, "k", nothing, fairlock.MinHold(time.Hour))
 	wantEqual(t, err, context.Canceled)
-	eventually(t, func() bool { return !must(client.Locked(t.Context(), "k")) })
+	eventually(t, func() bool { return !must(client.Locked(t.Context(), "k"))(t) })
 }
 
 func TestScopeThatNeverStartsKeepsNoMinHold(t *testing.T) {
@@ -154,7 +156,7 @@ func TestScopeThatNeverStartsKeepsNoMinHold(t *testing.T) {
 	wantError(t, err, fairlock.ErrLockLost)
 
 	// On the server's clock, the lease and the MinHold have only just begun.
-	eventually(t, func() bool { return !must(other.Locked(t.Context(), "k")) })
+	eventually(t, func() bool { return !must(other.Locked(t.Context(), "k"))(t) })
 }
 
 func TestScopeReleasesAfterPanicOrGoexit(t *testing.T) {
@@ -178,14 +180,14 @@ func TestScopeReleasesAfterPanicOrGoexit(t *testing.T) {
 		}()
 
 		wantEqual(t, receive(t, recovered), test.recovered)
-		wantEqual(t, must(client.Locked(t.Context(), "k")), false)
+		wantEqual(t, must(client.Locked(t.Context(), "k"))(t), false)
 	}
 }
 
 func TestScopeDoesNotStartAfterLoss(t *testing.T) {
 	t.Parallel()
 	client := fairlocktest.NewClient(t)
-	lock := must(client.Acquire(t.Context(), "k"))
+	lock := must(client.Acquire(t.Context(), "k"))(t)
 
 	// The suspend outlasts the default lease of 30 s.
 	client.Suspend(time.Minute)

@@ -54,16 +54,13 @@ func (*mainTB) Failed() bool                      { return false }
 func (*mainTB) Fatalf(format string, args ...any) { panic(fmt.Sprintf(format, args...)) }
 func (tb *mainTB) Cleanup(f func())               { tb.cleanups = append(tb.cleanups, f) }
 
-// must returns v, or ends the tests.
-func must[T any](v T, err error) T {
-	mustSucceed(err)
-	return v
-}
-
-// mustSucceed ends the tests if err is not nil.
-func mustSucceed(err error) {
-	if err != nil {
-		panic(err)
+// must(f())(t) returns the value of f, or ends the test if f fails. It takes t in a second call,
+// because Go allows no other argument beside a call with two results.
+func must[T any](v T, err error) func(*testing.T) T {
+	return func(t *testing.T) T {
+		t.Helper()
+		wantError(t, err, nil)
+		return v
 	}
 }
 
@@ -142,14 +139,14 @@ func nothing(context.Context, *fairlock.Lock) error { return nil }
 
 // newClient returns a client that is closed when the test ends.
 func newClient(t *testing.T, config fairlock.Config) *fairlock.Client {
-	client := must(fairlock.New(config))
+	client := must(fairlock.New(config))(t)
 	t.Cleanup(func() { client.Close() })
 	return client
 }
 
 func awaitWaiters(t *testing.T, c *fairlock.Client, key string, count int) {
 	t.Helper()
-	eventually(t, func() bool { return must(c.Inspect(t.Context(), key)).Waiters == count })
+	eventually(t, func() bool { return must(c.Inspect(t.Context(), key))(t).Waiters == count })
 }
 
 // writeFile creates or overwrites a file, and returns its path.
@@ -214,7 +211,7 @@ func (r request) reply(text string) {
 func (r request) grant() { r.reply("100") }
 
 func listen(t *testing.T, address string) net.Listener {
-	listener := must(net.Listen("tcp", address))
+	listener := must(net.Listen("tcp", address))(t)
 	t.Cleanup(func() { listener.Close() })
 	return listener
 }
@@ -289,7 +286,7 @@ type certificate struct {
 
 func newCertificate(t *testing.T) certificate {
 	public, private, err := ed25519.GenerateKey(nil)
-	mustSucceed(err)
+	wantError(t, err, nil)
 
 	template := &x509.Certificate{
 		Subject:   pkix.Name{CommonName: "test"},
@@ -297,14 +294,14 @@ func newCertificate(t *testing.T) certificate {
 		NotBefore: time.Now().Add(-time.Hour),
 		NotAfter:  time.Now().Add(time.Hour),
 	}
-	certDER := must(x509.CreateCertificate(rand.Reader, template, template, public, private))
-	keyDER := must(x509.MarshalPKCS8PrivateKey(private))
+	certDER := must(x509.CreateCertificate(rand.Reader, template, template, public, private))(t)
+	keyDER := must(x509.MarshalPKCS8PrivateKey(private))(t)
 
 	dir := t.TempDir()
 	c := certificate{pem: encodePEM("CERTIFICATE", certDER)}
 	c.file = writeFile(t, filepath.Join(dir, "cert.pem"), c.pem)
 	c.keyFile = writeFile(t, filepath.Join(dir, "key.pem"), encodePEM("PRIVATE KEY", keyDER))
-	c.Certificate = must(tls.LoadX509KeyPair(c.file, c.keyFile))
+	c.Certificate = must(tls.LoadX509KeyPair(c.file, c.keyFile))(t)
 	return c
 }
 

@@ -96,7 +96,7 @@ func TestTraceAndLogReportTheSameOutcome(t *testing.T) {
 	ctx := t.Context()
 	server := fairlocktest.Start(t)
 	holder := newClient(t, fairlock.Config{Servers: server.Addr, Name: "holder"})
-	held := must(holder.Acquire(ctx, "k", fairlock.Lease(time.Hour)))
+	held := must(holder.Acquire(ctx, "k", fairlock.Lease(time.Hour)))(t)
 	held.Detach()
 	config := fairlock.Config{Servers: server.Addr, RetryFor: time.Hour}
 	client := newTracedClient(t, config)
@@ -177,9 +177,9 @@ func TestCampaignsAttachAndEmptySetsAreNotTraced(t *testing.T) {
 
 	wantError(t, client.Election("e").Lead(ctx, "me", nothing), nil)
 
-	leadership := must(client.Election("e").Campaign(ctx, "me"))
+	leadership := must(client.Election("e").Campaign(ctx, "me"))(t)
 	token := leadership.Detach()
-	attached := must(client.Attach(ctx, "e", token))
+	attached := must(client.Attach(ctx, "e", token))(t)
 	wantError(t, attached.Release(ctx), nil)
 
 	wantError(t, client.DoAll(ctx, nil, nothing), fairlock.ErrInvalidArgument)
@@ -207,7 +207,7 @@ func TestPanicInTraceDoesNotAffectTheLock(t *testing.T) {
 
 	for _, key := range []string{"no end", "start", "end"} {
 		wantError(t, client.Do(t.Context(), key, nothing), nil)
-		wantEqual(t, must(client.Locked(t.Context(), key)), false)
+		wantEqual(t, must(client.Locked(t.Context(), key))(t), false)
 	}
 
 	wantText(t, logs.await(t, "trace_failed"), "at the start")
