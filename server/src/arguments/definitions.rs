@@ -1,14 +1,14 @@
-//! Command-line definition and parsing. The options of `serve` are generated in `settings`.
+//! The subcommands, their options and their help. The options of `serve` are generated in
+//! `settings`.
 
 use crate::bench::WorkloadName;
-use crate::exit::{self, Failure};
+use crate::exit;
 use crate::settings::Given;
 use crate::values::{self, KeyArg, PrefixArg};
-use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{ArgGroup, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
+use clap::{ArgGroup, Args, CommandFactory, Parser, Subcommand, ValueEnum};
 use fairlock::__internal::protocol::Wait;
 use fairlock::{DEFAULT_LEASE, Token};
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -212,21 +212,6 @@ A pair is one acquire and one release. Ctrl+C stops the benchmark and prints par
 const COMPLETIONS_HELP: &str = "\
 To enable completions in the current shell, run `source <(fairlock completions bash)`, \
 `source <(fairlock completions zsh)` or `fairlock completions fish | source`.";
-
-/// The options of `serve` and the connection options that `-h` shows. `--help` shows all.
-const COMMON_OPTIONS: [&str; 11] = [
-    "admin",
-    "check",
-    "cluster_mode",
-    "config",
-    "data_dir",
-    "ephemeral",
-    "listen",
-    "node",
-    "peers",
-    "secret_file",
-    "servers",
-];
 
 #[derive(Args, Debug)]
 pub(crate) struct ServeArgs {
@@ -746,202 +731,8 @@ pub(crate) fn command() -> clap::Command {
     Cli::command()
 }
 
-/// A valid command line.
-pub(crate) enum Parsed {
-    Command(Box<CliCommand>),
-    /// The output of `--help` or `--version`.
-    Text(clap::Error),
-}
-
-/// Parses the command line. `arguments` excludes the program name.
-pub(crate) fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Parsed, Failure> {
-    let mut command = ignore_empty_env(command()).mut_subcommands(shorten_help);
-
-    let mut argv = vec![OsString::from("fairlock")];
-    argv.extend(arguments);
-    move_subcommand_first(&mut argv[1..]);
-    if implies_serve(&command, &argv[1..]) {
-        argv.insert(1, "serve".into());
-    }
-
-    let parsed = command
-        .try_get_matches_from_mut(&argv)
-        .and_then(|matches| Cli::from_arg_matches(&matches));
-    match parsed {
-        Ok(cli) => Ok(Parsed::Command(Box::new(cli.command))),
-        Err(error) if error.use_stderr() => {
-            // There is a first argument, because an empty command line has become `serve`.
-            let first = &argv[1];
-            let hint = flock_hint(first, &error).or_else(|| force_hint(first, &error));
-            Err(Failure::usage(hint.unwrap_or_else(|| render_error(error))))
-        }
-        Err(help) => Ok(Parsed::Text(help)),
-    }
-}
-
-/// Names the replacement for a form of flock(1) that `run` lacks.
-fn flock_hint(first_argument: &OsStr, error: &clap::Error) -> Option<String> {
-    if first_argument != "run" || error.kind() != ErrorKind::UnknownArgument {
-        return None;
-    }
-
-    let option = error.get(ContextKind::InvalidArg)?.to_string();
-    let advice = match option.as_str() {
-        "-c" | "--command" => "use `fairlock run KEY -- sh -c COMMAND`",
-        "-u" | "--unlock" => "use `fairlock release KEY TOKEN`",
-        "-F" | "--no-fork" => "omit it, because `run` must keep running to renew the lease",
-        "--verbose" => "use `fairlock inspect KEY` to see the holder",
-        _ if !option.starts_with('-') => {
-            "put `--` before the command: `fairlock run KEY [--also KEY]... -- COMMAND`"
-        }
-        _ => return None,
-    };
-
-    let option = crate::text::redact(&option);
-    Some(format!("unexpected argument '{option}'; {advice}"))
-}
-
-/// Names `--force` if `release` has a key but no token.
-fn force_hint(first_argument: &OsStr, error: &clap::Error) -> Option<String> {
-    let lacks_token = first_argument == "release"
-        && error.kind() == ErrorKind::MissingRequiredArgument
-        && error.get(ContextKind::InvalidArg)?.to_string() == "<TOKEN>";
-    let hint = "missing TOKEN; use `fairlock release KEY TOKEN`, or `fairlock release --force KEY` \
-                to release the lock whoever holds it";
-    lacks_token.then(|| hint.to_owned())
-}
-
-fn connection_options() -> clap::Command {
+pub(super) fn connection_options() -> clap::Command {
     ConnectionOptions::augment_args(clap::Command::new("connection"))
-}
-
-/// Moves the subcommand in front of any connection options. Clap's global options cannot be used,
-/// because they would also apply to `serve`.
-fn move_subcommand_first(arguments: &mut [OsString]) {
-    let options = connection_options();
-    let mut index = 0;
-    while let Some(argument) = arguments.get(index).map(|text| text.to_string_lossy()) {
-        if !argument.starts_with('-') {
-            arguments[..=index].rotate_right(1);
-            return;
-        }
-
-        let Some(option) = find_long_option(&options, &argument) else {
-            return;
-        };
-        let value_follows = option.get_action().takes_values() && !argument.contains('=');
-        index += if value_follows { 2 } else { 1 };
-    }
-}
-
-/// Returns the option of `command` that `argument` names, as in `--name` or `--name=value`.
-fn find_long_option<'a>(command: &'a clap::Command, argument: &str) -> Option<&'a clap::Arg> {
-    let name = argument.trim_start_matches('-').split('=').next();
-    command
-        .get_arguments()
-        .find(|option| option.get_long() == name)
-}
-
-/// Omits uncommon options from `-h`, and gives the connection options a heading. This is applied
-/// only for parsing, because attributes in the definition would also affect the man pages.
-fn shorten_help(subcommand: clap::Command) -> clap::Command {
-    let connection = connection_options();
-    let is_serve = subcommand.get_name() == "serve";
-
-    subcommand.mut_args(|option| {
-        let id = option.get_id();
-        let is_connection = connection.get_arguments().any(|other| other.get_id() == id);
-        // Hide this option because of its long name, which would make clap move every description
-        // to a line of its own.
-        let is_wide = id.as_str() == "release_after_disconnect";
-        let is_uncommon = (is_serve || is_connection) && !COMMON_OPTIONS.contains(&id.as_str());
-        let heading = (is_connection && !is_serve).then_some("Connection options");
-        option
-            .hide_short_help(is_wide || is_uncommon)
-            .help_heading(heading)
-    })
-}
-
-/// Returns whether `arguments` lack a subcommand, and so are meant for `serve`.
-fn implies_serve(command: &clap::Command, arguments: &[OsString]) -> bool {
-    let Some(first) = arguments.first() else {
-        return true;
-    };
-    let first = first.to_string_lossy();
-    if !first.starts_with('-') || matches!(&*first, "-h" | "--help" | "-V" | "--version") {
-        return false;
-    }
-
-    // The arguments start with an option. If it belongs to `serve`, they are meant for `serve` even
-    // if a value is also the name of a subcommand, as in `--data-dir locks`. Otherwise, such a name
-    // indicates a misplaced option, as in `--json status`, which is left for clap to explain.
-    let is_serve_option = command
-        .find_subcommand("serve")
-        .is_some_and(|serve| find_long_option(serve, &first).is_some());
-    is_serve_option
-        || arguments
-            .iter()
-            .all(|argument| command.find_subcommand(argument).is_none())
-}
-
-/// Treats empty environment variables as unset. Compose files often produce them. [`Given::load`]
-/// refuses those that a server must not silently lack.
-fn ignore_empty_env(command: clap::Command) -> clap::Command {
-    command.mut_subcommands(|subcommand| {
-        subcommand.mut_args(
-            |argument| match argument.get_env().and_then(std::env::var_os) {
-                Some(value) if value.is_empty() => argument.env(None),
-                _ => argument,
-            },
-        )
-    })
-}
-
-/// Renders a clap error, redacting the user input that it quotes.
-fn render_error(mut error: clap::Error) -> String {
-    if let Some(variable) = invalid_env_var(&error) {
-        if error.kind() == ErrorKind::InvalidUtf8 {
-            return format!("{variable} is not valid UTF-8");
-        }
-        error.insert(ContextKind::InvalidArg, ContextValue::String(variable));
-    }
-
-    for kind in [
-        ContextKind::InvalidValue,
-        ContextKind::InvalidArg,
-        ContextKind::InvalidSubcommand,
-    ] {
-        if let Some(ContextValue::String(input)) = error.get(kind) {
-            let redacted = crate::text::redact(input);
-            if redacted != *input {
-                error.insert(kind, ContextValue::String(redacted));
-                // Clap's tips would repeat the unredacted input.
-                error.remove(ContextKind::Suggested);
-            }
-        }
-    }
-
-    error
-        .to_string()
-        .trim_start_matches("error: ")
-        .trim_end()
-        .to_owned()
-}
-
-/// Finds the environment variable that caused `error`. Clap only names the equivalent flag.
-fn invalid_env_var(error: &clap::Error) -> Option<String> {
-    if error.kind() == ErrorKind::InvalidUtf8 {
-        return std::env::vars_os()
-            .filter(|(_, value)| value.to_str().is_none())
-            .filter_map(|(name, _)| name.into_string().ok())
-            .find(|name| name.starts_with("FAIRLOCK_"));
-    }
-
-    let usage = error.get(ContextKind::InvalidArg)?.to_string();
-    let flag = usage.strip_prefix("--")?.split(' ').next()?;
-    let name = format!("FAIRLOCK_{}", flag.replace('-', "_").to_uppercase());
-    let value = error.get(ContextKind::InvalidValue)?.to_string();
-    (std::env::var(&name).ok()? == value).then_some(name)
 }
 
 #[cfg(test)]
@@ -979,54 +770,6 @@ mod tests {
                     argument.get_id()
                 );
             }
-        }
-    }
-
-    fn parse_line(line: &str) -> Result<Parsed, Failure> {
-        parse(line.split(' ').map(OsString::from))
-    }
-
-    #[test]
-    fn errors_suggest_a_fix() {
-        for (line, expected) in [
-            ("acquire --leese 1 k", "'--lease'"),
-            ("acquier k", "'acquire'"),
-            ("run k", "<KEY> -- <COMMAND>"),
-            ("run a b -- true", "[--also KEY]"),
-            ("run k user:password@host", "'***@host'"),
-            ("--watch status", "'status --watch'"),
-            ("--servers a:1 stauts", "'status'"),
-            ("run -w 0 k -- true", "-n to fail immediately, or --wait 0"),
-            ("run --timeout 0 k -- true", "-n to fail immediately"),
-            ("run k ls -q", "put `--` before the command"),
-            ("run k -c true", "-- sh -c"),
-            ("run k --command=true", "-- sh -c"),
-            ("run --unlock k", "fairlock release"),
-            ("run --no-fork k -- true", "omit it"),
-            ("run --verbose k -- true", "fairlock inspect"),
-            ("--secret=x", "'--secret-file'"),
-            ("run --on-lost explode k -- true", "stop, ignore"),
-        ] {
-            let failure = parse_line(line).err().expect(line);
-            assert_eq!(failure.code, exit::USAGE);
-            assert!(failure.message.contains(expected), "{line}: {failure:?}");
-        }
-    }
-
-    #[test]
-    fn accepts_aliases_and_implicit_serve() {
-        for line in [
-            "ls",
-            "list",
-            "unlock k 1",
-            "acquire --ttl 3 k",
-            "renew --ttl 3 k 1",
-            "--data-dir locks",
-            "--secret-file locks --ephemeral",
-            "--tls --name locks --servers=a:1 ls --json",
-            "release k --force",
-        ] {
-            assert_eq!(parse_line(line).err(), None, "{line}");
         }
     }
 }
