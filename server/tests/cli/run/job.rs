@@ -5,7 +5,9 @@
 use super::{pid_of, script};
 use crate::exit;
 use crate::support::{KeyState, Server, leads_session};
-use fairlock_test_support::{Process, TempDir, clean_command, eventually, is_alive, outcome};
+use fairlock_test_support::{
+    Process, TempDir, binary, clean_command, eventually, is_alive, outcome, skip, skip_without,
+};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 
@@ -42,6 +44,27 @@ fn background_process_delays_release() {
     dir.write("gate", "");
     assert_eq!(process.wait().code, 5);
     assert_eq!(server.state("k"), KeyState::FREE);
+}
+
+#[test]
+fn does_not_examine_unrelated_processes() {
+    if skip_without("strace") {
+        return;
+    }
+    if outcome(clean_command("strace", ["true"])).code != 0 {
+        return skip("scan of processes: strace is not permitted");
+    }
+
+    let server = Server::start();
+    let mut command = clean_command("strace", ["-f", "--trace=%file"]);
+    command.arg(binary());
+    command.args(["run", "--servers", &server.address, "k", "--", "true"]);
+    let traced = outcome(command);
+    assert_eq!(traced.code, 0, "{traced:?}");
+
+    // The trace includes the watchdog. Neither process has listed the process table.
+    assert!(traced.err.contains("run-watchdog"), "{}", traced.err);
+    assert!(!traced.err.contains(r#""/proc""#), "{}", traced.err);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Reads the process table.
 
-pub(super) use imp::{adopt_orphans, all, descendants, is_runnable, parent};
+pub(super) use imp::{adopt_orphans, all, descendants, is_runnable, lacks_children, parent};
 
 #[cfg(not(target_os = "macos"))]
 mod imp {
@@ -24,6 +24,22 @@ mod imp {
         #[cfg(target_os = "linux")]
         let _ = nix::sys::prctl::set_child_subreaper(true);
         Ok(())
+    }
+
+    /// Returns true if this process certainly has no children, and therefore no descendants. A
+    /// zombie counts as a child, and is not reaped. Unlike a scan, this check is atomic.
+    pub(crate) fn lacks_children() -> bool {
+        #[cfg(target_os = "linux")]
+        {
+            use nix::errno::Errno;
+            use nix::sys::wait::{Id, WaitPidFlag as Flag, waitid};
+
+            // `__WALL` includes the children that do not send SIGCHLD when they exit.
+            let flags = Flag::WEXITED | Flag::WNOHANG | Flag::WNOWAIT | Flag::__WALL;
+            waitid(Id::All, flags) == Err(Errno::ECHILD)
+        }
+        #[cfg(not(target_os = "linux"))]
+        false
     }
 
     pub(crate) fn all() -> io::Result<Vec<Pid>> {
@@ -113,6 +129,11 @@ mod imp {
     /// macOS has no subreapers.
     pub(crate) fn adopt_orphans() -> io::Result<()> {
         Ok(())
+    }
+
+    /// Returns false, because the job can have orphans even if this process has no children.
+    pub(crate) fn lacks_children() -> bool {
+        false
     }
 
     /// Returns `None`, so that the caller examines all processes. A walk down from this process
