@@ -2,23 +2,29 @@
 //!
 //! Each grant is ended by its token, so that a grant made after the scan is never affected.
 
-use super::locks::{held_keys, list_grants, print_table};
+use super::listing::Listing;
+use super::locks::print_table;
+use super::pipeline::pipeline;
+use super::scan::{Selection, scan};
 use crate::exit::{self, Failure};
 use crate::values::KeyArg;
 use fairlock::__internal::DEFAULT_ROWS;
 use fairlock::{Call, Client, Error, HeldLock};
 use std::io::{self, Write};
-use std::sync::mpsc;
 
 /// Returns the matching grants. Fails with [`exit::LOST`] if there are none.
 pub(super) fn select(
     client: &Client,
     prefix: Option<&KeyArg>,
     user: Option<&str>,
-) -> Result<Vec<HeldLock>, Failure> {
-    let prefix = prefix.map_or(&[][..], KeyArg::bytes);
-    let keys = held_keys(client, prefix)?;
-    let grants = list_grants(client, keys, user)?;
+) -> Result<Listing, Failure> {
+    let selection = Selection {
+        prefix: prefix.map_or(&[], KeyArg::bytes),
+        only_waiting: false,
+        all_holders: true,
+        user,
+    };
+    let grants = scan(client, &selection)?;
     if grants.is_empty() {
         return Err(Failure::new(exit::LOST, "no held lock matches"));
     }
@@ -26,7 +32,7 @@ pub(super) fn select(
 }
 
 /// Lists the grants that `--yes` would end, followed by `advice` and their number.
-pub(super) fn preview(grants: &[HeldLock], advice: &str) -> Result<u8, Failure> {
+pub(super) fn preview(grants: &Listing, advice: &str) -> Result<u8, Failure> {
     print_table(grants)?;
     exit::report(format_args!("{advice} ({})", grants.len()));
     Ok(exit::OK)
@@ -41,27 +47,17 @@ pub(super) struct Results<T> {
 impl<T: Send + 'static> Results<T> {
     /// Makes a call for each of `grants`. The calls are pipelined in batches, and stop after the
     /// first batch that has an error.
-    pub(super) fn collect(grants: &[HeldLock], call: impl Fn(&HeldLock) -> Call<T>) -> Self {
+    pub(super) fn collect(grants: &Listing, call: impl Fn(&HeldLock) -> Call<T>) -> Self {
         let mut values = Vec::new();
         let mut first_error = None;
-        for batch in grants.chunks(DEFAULT_ROWS as usize) {
-            let (sender, results) = mpsc::channel();
-            for grant in batch {
-                let sender = sender.clone();
-                call(grant).submit(move |result| {
-                    let _ = sender.send(result);
-                });
-            }
-            drop(sender);
-
-            for result in results {
+        let mut calls = grants.iter().map(|grant| call(&grant));
+        while calls.len() > 0 && first_error.is_none() {
+            let batch = calls.by_ref().take(DEFAULT_ROWS as usize);
+            for result in pipeline(batch) {
                 match result {
                     Ok(value) => values.push(value),
                     Err(error) => first_error = first_error.or(Some(error)),
                 }
-            }
-            if first_error.is_some() {
-                break;
             }
         }
         Self {

@@ -54,27 +54,35 @@ pub(crate) struct TextTable<const N: usize> {
     widths: [usize; N],
     right_aligned: [bool; N],
     first_column_on_own_line: bool,
+    /// Whether all cells of a column are `-`.
+    is_blank: [bool; N],
     rows: Vec<[String; N]>,
 }
 
 impl<const N: usize> TextTable<N> {
     /// Creates a table. A heading that starts with `>` marks a right-aligned column.
     pub(crate) fn new(headings: [&str; N]) -> TextTable<N> {
-        let mut table = TextTable {
-            widths: [0; N],
+        let titles = headings.map(|heading| heading.trim_start_matches('>'));
+        TextTable {
+            widths: titles.map(UnicodeWidthStr::width),
             right_aligned: headings.map(|heading| heading.starts_with('>')),
             first_column_on_own_line: false,
-            rows: Vec::new(),
-        };
-        table.push(headings.map(|heading| heading.trim_start_matches('>').to_owned()));
-        table
+            is_blank: [true; N],
+            rows: vec![titles.map(str::to_owned)],
+        }
     }
 
     pub(crate) fn push(&mut self, row: [String; N]) {
-        for (width, cell) in self.widths.iter_mut().zip(&row) {
-            *width = (*width).max(cell.width());
-        }
+        self.measure(&row);
         self.rows.push(row);
+    }
+
+    /// Makes room for a row without buffering it. Pass it to [`Self::write_row`] later.
+    pub(crate) fn measure(&mut self, row: &[String; N]) {
+        for (column, cell) in row.iter().enumerate() {
+            self.widths[column] = self.widths[column].max(cell.width());
+            self.is_blank[column] &= cell == "-";
+        }
     }
 
     /// Narrows the table to a width of `limit`, as far as `overflow` allows. The first column stays
@@ -87,10 +95,9 @@ impl<const N: usize> TextTable<N> {
 
         // First, omit the columns that are optional or blank.
         for (column, width) in self.widths.iter_mut().enumerate() {
-            let is_blank = || self.rows[1..].iter().all(|row| row[column] == "-");
             match overflow[column] {
                 Overflow::Omit => *width = 0,
-                Overflow::Shorten if is_blank() => *width = 0,
+                Overflow::Shorten if self.is_blank[column] => *width = 0,
                 Overflow::Shorten | Overflow::Keep => {}
             }
         }
@@ -128,33 +135,38 @@ impl<const N: usize> TextTable<N> {
         }
     }
 
-    /// Writes and clears the buffered rows.
-    pub(crate) fn write(&mut self, out: &mut impl Write) -> io::Result<()> {
-        let last = self.widths.iter().rposition(|&width| width > 0);
-        for row in self.rows.drain(..) {
-            for (column, (cell, width)) in row.iter().zip(self.widths).enumerate() {
-                if width == 0 {
-                    continue;
-                }
-
-                let gap = if column == 0 { "" } else { COLUMN_GAP };
-                let cell = elide(cell, width);
-                // Pad by hand, because `write!` would count characters rather than terminal
-                // columns.
-                let padding = " ".repeat(width.saturating_sub(cell.width()));
-                if column == 0 && self.first_column_on_own_line {
-                    writeln!(out, "{cell}")?;
-                } else if self.right_aligned[column] {
-                    write!(out, "{gap}{padding}{cell}")?;
-                } else if Some(column) == last {
-                    write!(out, "{gap}{cell}")?;
-                } else {
-                    write!(out, "{gap}{cell}{padding}")?;
-                }
-            }
-            writeln!(out)?;
+    /// Writes the headings and the buffered rows.
+    pub(crate) fn write(&self, out: &mut impl Write) -> io::Result<()> {
+        for row in &self.rows {
+            self.write_row(out, row)?;
         }
         Ok(())
+    }
+
+    /// Writes a row that has been measured.
+    pub(crate) fn write_row(&self, out: &mut impl Write, row: &[String; N]) -> io::Result<()> {
+        let last = self.widths.iter().rposition(|&width| width > 0);
+        for (column, (cell, width)) in row.iter().zip(self.widths).enumerate() {
+            if width == 0 {
+                continue;
+            }
+
+            let gap = if column == 0 { "" } else { COLUMN_GAP };
+            let cell = elide(cell, width);
+            // Pad by hand, because `write!` would count characters rather than terminal
+            // columns.
+            let padding = " ".repeat(width.saturating_sub(cell.width()));
+            if column == 0 && self.first_column_on_own_line {
+                writeln!(out, "{cell}")?;
+            } else if self.right_aligned[column] {
+                write!(out, "{gap}{padding}{cell}")?;
+            } else if Some(column) == last {
+                write!(out, "{gap}{cell}")?;
+            } else {
+                write!(out, "{gap}{cell}{padding}")?;
+            }
+        }
+        writeln!(out)
     }
 }
 
@@ -208,7 +220,7 @@ mod tests {
         }
     }
 
-    fn render<const N: usize>(mut table: TextTable<N>) -> String {
+    fn render<const N: usize>(table: TextTable<N>) -> String {
         let mut out = Vec::new();
         table.write(&mut out).expect("write table");
         String::from_utf8(out).expect("valid UTF-8")

@@ -2,6 +2,7 @@
 
 mod acquire;
 mod connect;
+mod many_locks;
 mod queries;
 mod status;
 
