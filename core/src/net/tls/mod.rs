@@ -10,6 +10,7 @@ mod expiry;
 mod pem;
 #[cfg(feature = "server")]
 mod server;
+mod system_roots;
 mod verifier;
 
 pub(crate) use client::{ClientFiles, ClientTls, Connector};

@@ -1,6 +1,7 @@
 //! Loads and validates certificates and private keys.
 
 use super::diagnostics::describe_certificate_error;
+use super::system_roots;
 use super::verifier::check_intermediates;
 use crate::secret_file::Source;
 use fairlock_session::config::BYTE_ORDER_MARK;
@@ -87,23 +88,11 @@ pub(super) fn root_certs(source: &Source) -> Result<RootCertStore, ConfigError> 
 }
 
 /// Returns the CAs in the file or, without one, those of the system.
-pub(super) fn trusted_roots(source: Option<&Source>) -> Result<RootCertStore, ConfigError> {
-    source.map_or_else(system_root_certs, root_certs)
-}
-
-fn system_root_certs() -> Result<RootCertStore, ConfigError> {
-    let found = rustls_native_certs::load_native_certs();
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(found.certs);
-
-    if roots.is_empty() {
-        let reason = match found.errors.first() {
-            Some(error) => error.to_string(),
-            None => "none found".to_owned(),
-        };
-        return Err(ConfigError::SystemRoots(reason));
+pub(super) fn trusted_roots(source: Option<&Source>) -> Result<Arc<RootCertStore>, ConfigError> {
+    match source {
+        Some(source) => root_certs(source).map(Arc::new),
+        None => system_roots::get(),
     }
-    Ok(roots)
 }
 
 /// Loads a certificate chain and its key. Also runs [`check_leaf`] and [`check_intermediates`], so

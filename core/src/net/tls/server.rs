@@ -69,7 +69,7 @@ impl ServerFiles {
 
         // The checks of a peer that dials this node.
         let name = server_name(address).map_err(|error| rejected(error.to_string()))?;
-        let roots = Arc::new(pem::trusted_roots(root_certs)?);
+        let roots = pem::trusted_roots(root_certs)?;
         WebPkiServerVerifier::builder_with_provider(roots, pem::provider()?)
             .build()
             .map_err(|error| rejected(error.to_string()))?
