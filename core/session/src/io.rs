@@ -29,7 +29,7 @@ pub struct SessionConfig {
     pub follow_redirects: FollowRedirects,
     /// Whether the driver could use TLS, which decides the advice about a port that requires it.
     pub supports_tls: bool,
-    /// Seeds the reconnect jitter.
+    /// Seeds the reconnect jitter and the times of renewals. All of its bits should be random.
     pub seed: u64,
 }
 

@@ -17,8 +17,8 @@ impl Lease {
         self.start + micros(self.length)
     }
 
-    /// Returns when automatic renewal is due. A third of the lease leaves most of it for retries
-    /// (Leases 7).
+    /// Returns the latest time for an automatic renewal. A third of the lease leaves most of it for
+    /// retries (Leases 7).
     pub(crate) fn renew_at(self) -> Timestamp {
         self.start + micros(self.length) / 3
     }
@@ -84,8 +84,9 @@ impl LockLease {
         self.expires_at
     }
 
-    pub(crate) fn renew_at(self) -> Timestamp {
-        self.regular.renew_at()
+    /// Returns the lease that automatic renewal follows.
+    pub(crate) fn regular(self) -> Lease {
+        self.regular
     }
 
     pub(crate) fn lost_at(self) -> Timestamp {

@@ -146,7 +146,11 @@ impl RenewOp {
         // Even a longer lease must be confirmed before the current one expires, so the shorter of
         // the two sets the pace of the retransmissions.
         let period = retransmit_interval(lease.min(lock.lease.shortest_length()));
-        let resend = ResendPeriodically::every(period, cx.now);
+
+        // An outage of half the lease can begin while this renewal is queued behind its batch. It
+        // then ends after the last regular retransmission, half a period before the loss.
+        let urgent_at = lock.lease.lost_at() - period / 2;
+        let resend = ResendPeriodically::every(period, cx.now).urgent_from(urgent_at);
 
         let renew = RenewOp::new(lock, lease, RenewTarget::Lock(id), resend);
         let renewal = renew.spawn(call, cx);

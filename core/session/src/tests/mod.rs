@@ -54,6 +54,7 @@ mod reconnect;
 mod redirect;
 mod relay;
 mod release;
+mod renewal_batches;
 mod replay;
 mod restart;
 mod retry;
