@@ -1,7 +1,7 @@
 //! The version of this release, and of the formats that it supports.
 //!
 //! One *format version* covers records, snapshots, files and the peer messages of both modes. It is
-//! independent of the client protocol. `docs/compatibility.md` describes how to add one.
+//! independent of the client protocol. `docs/formats.md` describes how to add one.
 
 use std::fmt;
 
