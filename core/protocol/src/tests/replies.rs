@@ -15,6 +15,9 @@ const REPLIES: &[&str] = &[
     "T k position=2",
     "T k token=7 remaining=1.5 waiters=0 name=- address=a:1 age=3 #7",
     "T k position=2 token=7 remaining=1.5 waiters=1 name=worker address=a:1 mode=shared holders=2 age=3 #7",
+    // Skipped acquires.
+    "U k",
+    "U k #7",
     // Results of release, renew, attach and cancel.
     "R k ok",
     "R k stale #7",
@@ -62,6 +65,7 @@ const REPLIES: &[&str] = &[
     "H 1 role=active node=a:1 active=- peers=a:1,b:1 server=1 cluster=00c0ffee00c0ffee peers_hash=7",
     "H 1 role=active node=a:1 active=a:1 peers=a:1,b:1 server=1 peers_hash=7 active_for=99999999.5",
     "H 1 role=active node=a:1 active=a:1 peers=a:1,b:1 server=1 relayed=1",
+    "H 1 role=active node=a:1 active=a:1 peers=a:1,b:1 server=1 relayed=1 chains=1",
     "H 1 role=active node=127.0.0.1:7420 active=127.0.0.1:7420 peers=127.0.0.1:7420 server=0.1.0",
     "H 1 role=standby node=b:1 active=- peers=a:1,-,b:1 server=0.1.0",
     // Pongs and statuses.

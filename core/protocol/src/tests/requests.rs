@@ -37,6 +37,7 @@ fn requests_round_trip() {
         "A min_hold=1 30 5 min_hold=0.25 #7.1",
         "A k 30 5 mode=shared",
         "A k 30 5 min_hold=1 limit=4294967295 value=a%20b #7",
+        "A k 30 5 if_granted=6 #7",
         "A k 30 5 limit=4294967295 weight=4294967295 value=v #7",
         "A k 30 5 min_hold=1 release_after_disconnect=0.5 #7",
         // Release, renew, attach and cancel.
@@ -233,6 +234,7 @@ fn malformed_requests_are_rejected() {
         ("A k 30 5 mode=permit", "E A k syntax"),
         ("A k 30 5 mode=shared limit=2", "E A k syntax"),
         ("A k 30 5 value=", "E A k syntax"),
+        ("A k 30 5 if_granted=6.1", "E A k syntax"),
         ("B k 1 after=0", "E B k syntax"),
         ("O k", "E O k syntax"),
         ("O k 5", "E O k syntax"),

@@ -6,7 +6,7 @@ use crate::io::{KeyHash, OperationId, PoolSlot};
 use crate::maps;
 use crate::pool::Pool;
 use crate::pool::node_selector::Rank;
-use fairlock_protocol::Tag;
+use fairlock_protocol::{Key, Tag};
 use rustc_hash::FxHashMap;
 use std::collections::BTreeMap;
 
@@ -80,6 +80,12 @@ impl Router {
             Some((_, slot)) => Some(slot),
             None => self.pool.is_own(slot).then_some(slot),
         }
+    }
+
+    /// Returns whether the operation `id` would overtake a request for `key` by using `slot`.
+    pub(crate) fn is_pinned_elsewhere(&self, key: &Key, id: OperationId, slot: PoolSlot) -> bool {
+        self.pinned_slot(KeyHash::of(key), id)
+            .is_some_and(|pinned| pinned != slot)
     }
 
     /// Returns the last pinned request for `key` that precedes `id`, and its connection.

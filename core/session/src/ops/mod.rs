@@ -5,6 +5,7 @@
 pub(super) mod acquire;
 pub(super) mod attach;
 pub(super) mod cancel;
+mod chain;
 pub(super) mod evict;
 mod holder_check;
 pub(super) mod operation;

@@ -103,9 +103,9 @@ impl InboundReply<'_> {
     /// handled here, and all other replies by [`Self::handle_other`].
     fn handle(&self, identity: &mut HelloIdentity, cx: &mut OpContext) -> Result<(), AttemptError> {
         let (opcode, key, tag) = match self.reply {
-            Reply::Granted { key, tag, .. } | Reply::TimedOut { key, tag, .. } => {
-                (Opcode::Acquire, key, tag)
-            }
+            Reply::Granted { key, tag, .. }
+            | Reply::TimedOut { key, tag, .. }
+            | Reply::Skipped { key, tag } => (Opcode::Acquire, key, tag),
             Reply::Released { key, tag, .. } | Reply::Evicted { key, tag, .. } => {
                 (Opcode::Release, key, tag)
             }
@@ -219,7 +219,9 @@ impl InboundReply<'_> {
     ) -> Result<(), AttemptError> {
         let tag = tag.ok_or_else(|| unexpected(self.line))?;
         match find_exchange(tag, cx) {
-            Some(exchange) if exchange.key().map(Key::as_ref) != Some(key) => {
+            Some(exchange)
+                if exchange.key().map(Key::as_ref) != Some(key) && !exchange.is_chained(tag) =>
+            {
                 Err(unexpected(self.line))
             }
             _ => Ok(()),
@@ -258,6 +260,11 @@ impl InboundReply<'_> {
         {
             cx.dispatch_with(exchange.id, |exchange, router| {
                 let current = exchange.is_current(tag, self.slot);
+                if !current && exchange.is_chained(tag) {
+                    exchange.handle_chained_reply(tag, router);
+                    return None;
+                }
+
                 let request = exchange.take_answered(tag, self.slot, router)?;
                 delivered = true;
                 self.record_answer(request, current, exchange, &mut router.pool);

@@ -7,6 +7,7 @@
 //! |----------------------|----------------------------------------------------------------|
 //! | `A key lease wait`   | Acquire. A wait of `0` is unlimited, and `-` does not wait.    |
 //! | `A key token`        | The grant. `T key` is the reply if the wait ends without one.  |
+//! | `U key`              | The reply to a chained acquire that the server has skipped.    |
 //! | `K key token lease`  | Renew. With a lease of `0.001`, this only verifies the lock.   |
 //! | `R key token`        | Release. Like a renewal, it is answered with `ok` or `stale`.  |
 //! | `C key`              | Cancel an acquire.                                             |
@@ -25,6 +26,7 @@
 mod acquire;
 mod attach;
 mod cancel;
+mod chains;
 mod close;
 mod clusters;
 mod confirmation;

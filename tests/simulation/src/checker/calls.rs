@@ -6,7 +6,7 @@
 //! A call is recognized in the traffic by its lease, which the workload chooses at random. Calls
 //! with the same lease can only excuse each other.
 
-use super::replies::Pending;
+use super::replies::{Acquire, Pending};
 use crate::time::{MS, Micros};
 use fairlock_engine::locks::LockTable;
 use fairlock_engine::time::Time;
@@ -43,9 +43,13 @@ impl Calls {
         self.answered.insert(lease);
     }
 
-    pub(super) fn granted(&mut self, now: Micros, lease: Millis, token: Token) {
+    pub(super) fn granted(&mut self, now: Micros, acquire: Acquire, token: Token) {
+        let lease = acquire.lease;
         self.answered.insert(lease);
-        if self.granted.contains(&lease) {
+
+        // A chained grant is never the first of its call, even if the node has replaced the reply
+        // to the first with an error.
+        if self.granted.contains(&lease) || acquire.if_granted.is_some() {
             return;
         }
 

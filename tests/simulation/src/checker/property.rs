@@ -40,6 +40,8 @@ pub enum Property {
     Releases,
     /// Waiters are served in order.
     Fifo,
+    /// A node executes a chained acquire only after granting its predecessor, with a lower token.
+    Chains,
     /// A waiting client does not give back a valid grant, which would cost it its place.
     KeepsGrant,
     /// `WaitTimeout` means that a node found the key held or queued for, or had sent a grant.

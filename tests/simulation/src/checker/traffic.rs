@@ -158,6 +158,11 @@ impl Checker {
             self.losses.waited(now, request, &self.service);
         }
 
+        if let Some(acquire) = request.acquire {
+            let result = self.chains.check_reply(acquire, &reply, &mut self.coverage);
+            self.check(now, Property::Chains, result);
+        }
+
         match reply {
             Reply::Granted { key, token, .. } => self.granted(now, request, key, token, node),
             Reply::Attached {
@@ -191,6 +196,7 @@ impl Checker {
                 let reports_contention = position.is_some() || holder.is_some();
                 self.timed_out(request, key, reports_contention, node);
             }
+            Reply::Skipped { .. } => self.fifo.forget(request.acquire.expect("an acquire").id),
             Reply::Cancelled { found, .. } => self.coverage.add(Case::Cancel, found),
             Reply::Redirect {
                 opcode, address, ..
@@ -315,7 +321,7 @@ impl Checker {
         let Some(acquire) = request.acquire else {
             return;
         };
-        self.calls.granted(now, acquire.lease, token);
+        self.calls.granted(now, acquire, token);
 
         self.check_blocker_gone(now, request, key, token, node);
         self.issued(now, request, token, node.log().last());

@@ -61,7 +61,7 @@ fn winner_keeps_its_cluster_id() {
     let replies = group.nodes[1].request(client, "I k\nP");
     assert_prefix(&replies, "H 1 role=standby");
     assert!(replies.ends_with(&format!(
-        " cluster={winner} peers_hash={hash}\nM I k a:1\nP"
+        " cluster={winner} peers_hash={hash} chains=1\nM I k a:1\nP"
     )));
 }
 

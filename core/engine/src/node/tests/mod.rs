@@ -1,6 +1,7 @@
 //! Scripted tests of whole nodes, in virtual time.
 
 mod acl;
+mod chains;
 mod connections;
 mod contention;
 mod deferred;

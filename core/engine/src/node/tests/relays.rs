@@ -31,7 +31,7 @@ fn standby_forwards_the_hello_and_what_follows_it() {
 #[test]
 fn active_node_confirms_a_relayed_hello() {
     let [active, _, _] = &mut cluster(|_| {}).nodes;
-    assert!(greet(active, "H 1 relay=a:1 relayed=1").ends_with(" relayed=1"));
+    assert!(greet(active, "H 1 relay=a:1 relayed=1").contains(" relayed=1 "));
     assert!(!greet(active, "H 1").contains("relayed"));
 }
 

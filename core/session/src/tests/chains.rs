@@ -1,0 +1,321 @@
+//! Lock sets whose requests are chained (Lock sets 5).
+
+use super::*;
+
+impl Harness {
+    /// Completes the pending dials as active nodes that accept chains.
+    fn accept_chains(&mut self) {
+        for slot in self.slots() {
+            if !self.sockets[&slot].connected {
+                self.connect(slot);
+                let node = &self.sockets[&slot].address;
+                let fields = format!("node={node} active={node} peers={node} server=0 chains=1");
+                self.reply(slot, &format!("H 1 role=active {fields}"));
+            }
+        }
+    }
+
+    fn chaining() -> Harness {
+        let mut h = Harness::new(&["a:1"]);
+        h.accept_chains();
+        h
+    }
+
+    /// Requests the set `a`, `b`, `c` with a lease of 30 s. Returns the slot of its chain, whose
+    /// tags are `#1` to `#3`.
+    fn send_chain(&mut self, wait: Wait) -> (CallId, PoolSlot) {
+        let call = self.submit(acquire_all(["a", "b", "c"], wait));
+        let (slot, _) = self.request("A a ");
+        assert_eq!(self.lines(slot).len(), 2);
+        (call, slot)
+    }
+
+    /// Takes the unread requests, and returns their opcodes and keys in sorted order.
+    fn requests(&mut self) -> Vec<String> {
+        self.session.check_invariants();
+        let lines = self.all_lines();
+        let mut requests = Vec::from_iter(lines.iter().map(|(_, line)| opcode_and_key(line)));
+        requests.sort();
+        requests
+    }
+}
+
+fn acquire_all(keys: impl IntoIterator<Item: AsRef<str>>, wait: Wait) -> Command {
+    let keys = keys.into_iter();
+    let keys = keys.map(|key| Key::new(key.as_ref().as_bytes()).unwrap());
+    Command::AcquireAll {
+        keys: keys.collect(),
+        options: plain_options(30_000, wait),
+    }
+}
+
+/// What it took to acquire a set.
+struct Cost {
+    round_trips: usize,
+    requests: usize,
+}
+
+/// Acquires the keys `0000` and up. A key whose number `is_busy` is granted after a wait.
+fn acquire_numbered(mut h: Harness, count: usize, is_busy: impl Fn(usize) -> bool) -> Cost {
+    let keys = (0..count).map(|number| format!("{number:04}"));
+    let call = h.submit(acquire_all(keys, Wait::Forever));
+
+    let mut cost = Cost {
+        round_trips: 0,
+        requests: 0,
+    };
+    while !h.results.contains_key(&call) {
+        let lines = h.all_lines();
+        assert!(!lines.is_empty(), "the call is stuck");
+        cost.round_trips += 1;
+        cost.requests += lines.len();
+
+        // The grant of a busy key follows the skips of the keys behind it.
+        let mut queued = None;
+        for (slot, line) in lines {
+            let key = line.split(' ').nth(1).unwrap();
+            let number: usize = key.parse().unwrap();
+            let grant = format!("A {key} {} {}", number + 1, tag(&line));
+            if queued.is_some() {
+                h.reply(slot, &format!("U {key} {}", tag(&line)));
+            } else if is_busy(number) {
+                queued = Some((slot, grant));
+            } else {
+                h.reply(slot, &grant);
+            }
+        }
+        if let Some((slot, grant)) = queued {
+            h.reply(slot, &grant);
+        }
+        h.session.check_invariants();
+    }
+
+    h.grant(call);
+    assert_eq!(h.session.lock_count(), count);
+    assert_eq!(h.session.in_flight(), 0);
+    cost
+}
+
+#[test]
+fn each_request_names_its_predecessor() {
+    let mut h = Harness::chaining();
+    h.submit(acquire_all(["a", "b", "c"], wait_ms(4_000)));
+    assert_eq!(
+        h.lines(1),
+        [
+            "A a 30 4 #1",
+            "A b 30 4 if_granted=1 #2",
+            "A c 30 4 if_granted=2 #3"
+        ]
+    );
+}
+
+#[test]
+fn free_set_takes_one_round_trip() {
+    for count in [2, 100, 1024] {
+        let cost = acquire_numbered(Harness::chaining(), count, |_| false);
+        assert_eq!(cost.round_trips, 1);
+    }
+}
+
+#[test]
+fn busy_key_takes_one_more_round_trip() {
+    for busy in [0, 1, 50] {
+        let cost = acquire_numbered(Harness::chaining(), 100, |number| number == busy);
+        assert_eq!(cost.round_trips, 2);
+    }
+}
+
+#[test]
+fn busy_keys_cause_a_linear_number_of_requests() {
+    let cost = acquire_numbered(Harness::chaining(), 1024, |_| true);
+    assert_eq!(cost.round_trips, 1024);
+    // Most keys are followed by a chain of 16. Without a limit, the average would be 512.
+    assert!(cost.requests < 20 * 1024, "{}", cost.requests);
+}
+
+#[test]
+fn earlier_server_gets_no_chain() {
+    let cost = acquire_numbered(Harness::connected(&["a:1"]), 100, |_| false);
+    assert_eq!(cost.round_trips, 100);
+    assert_eq!(cost.requests, 100);
+}
+
+#[test]
+fn refusal_releases_earlier_keys_and_cancels_nothing() {
+    for refusal in ["T b #2", "E A b busy #2 quota", "E A b denied #2 no"] {
+        let mut h = Harness::chaining();
+        let (call, slot) = h.send_chain(Wait::No);
+        h.reply(slot, "A a 1 #1");
+        h.reply(slot, refusal);
+        h.reply(slot, "U c #3");
+
+        let result = h.result(call).unwrap();
+        assert!(!matches!(result, Ok(CallOutcome::Acquired { .. })));
+        assert_eq!(h.requests(), ["R a"]);
+    }
+}
+
+#[test]
+fn cancellation_withdraws_the_chain_on_its_connection() {
+    let mut h = Harness::chaining();
+    let (call, slot) = h.send_chain(Wait::Forever);
+    h.cancel(call);
+
+    let mut cancels = h.lines(slot);
+    cancels.sort();
+    assert_eq!(cancels, ["C a #1", "C b #2", "C c #3"]);
+
+    // A grant that has crossed its cancel is released too.
+    h.reply(slot, "A c 3 #3");
+    assert_eq!(h.requests(), ["R c"]);
+}
+
+#[test]
+fn late_grant_of_a_chain_ends_its_minimum_hold() {
+    let mut h = Harness::chaining();
+    let mut command = acquire_all(["a", "b"], Wait::Forever);
+    if let Command::AcquireAll { options, .. } = &mut command {
+        options.min_hold = Some(Millis(60_000));
+    }
+    let call = h.submit(command);
+    h.cancel(call);
+
+    h.reply(1, "A b 2 #2");
+    h.request("R b 2 force=1 ");
+}
+
+#[test]
+fn skipped_requests_are_not_cancelled() {
+    let mut h = Harness::chaining();
+    let (call, slot) = h.send_chain(Wait::Forever);
+    h.reply(slot, "U b #2");
+    h.cancel(call);
+    assert_eq!(h.requests(), ["C a"]);
+}
+
+#[test]
+fn request_that_is_skipped_after_a_grant_is_resent() {
+    let mut h = Harness::chaining();
+    let (call, slot) = h.send_chain(Wait::No);
+    h.reply(slot, "A a 1 #1");
+    h.reply(slot, "U b #2");
+    h.reply(slot, "U c #3");
+
+    h.respond("A b 30 - #4", "A b 2");
+    h.respond("A c 30 - if_granted=4 ", "A c 3");
+    h.grant(call);
+}
+
+#[test]
+fn chained_request_that_fails_early_is_resent_in_its_turn() {
+    let mut h = Harness::chaining();
+    let (call, slot) = h.send_chain(Wait::Forever);
+
+    // The node has room to defer only two of the requests.
+    h.reply(slot, "E A c unavailable #3 full");
+    h.reply(slot, "A a 1 #1");
+    assert!(h.requests().is_empty());
+
+    h.reply(slot, "A b 2 #2");
+    h.respond("A c 30 0 #4", "A c 3");
+    h.grant(call);
+}
+
+#[test]
+fn retry_cancels_the_chain_and_does_not_overtake_the_cancel() {
+    let mut h = Harness::chaining();
+    let (call, slot) = h.send_chain(Wait::No);
+    h.reply(slot, "A a 1 #1");
+    h.disconnect(slot);
+
+    // The request for `b` is retried without a chain. The cancel of `c` stays unanswered.
+    h.request("C c #3.1");
+    let (slot, _) = h.request("A b 30 - #2.1");
+    assert!(!h.requests().contains(&"A c".to_owned()));
+
+    // The new request for `c` must not find the key held by the chained one.
+    h.reply(slot, "A b 2 #2.1");
+    let lines = h.lines(slot);
+    assert_eq!(lines[0], "C c #3.1");
+    assert!(lines[1].starts_with("A c 30 - #"), "{lines:?}");
+
+    h.reply(slot, &format!("A c 4 {}", tag(&lines[1])));
+    h.grant(call);
+}
+
+#[test]
+fn later_grants_are_given_back_if_the_first_has_ended() {
+    let mut h = Harness::chaining();
+    let (_, slot) = h.send_chain(Wait::Forever);
+
+    // The retry for `a` may have to wait, and the set must not hold `b` or `c` meanwhile.
+    h.reply(slot, "E A a unavailable #1 the grant has ended");
+    h.reply(slot, "A b 2 #2");
+    assert_eq!(h.requests(), ["A a", "C b", "C c", "R b"]);
+}
+
+#[test]
+fn failover_to_an_earlier_server_cancels_the_chain() {
+    for is_announced in [false, true] {
+        let mut h = Harness::chaining();
+        let (call, slot) = h.send_chain(Wait::Forever);
+
+        // The node may have passed all three grants on to `b:1`, which is still being dialed.
+        if is_announced {
+            h.reply(slot, "N b:1");
+        } else {
+            for subject in ["a b:1 #1", "b b:1 #2", "c b:1 #3"] {
+                h.reply(slot, &format!("M A {subject}"));
+            }
+        }
+        h.accept_all();
+
+        h.respond("C b #2.1", "C b ok");
+        h.respond("C c #3.1", "C c ok");
+        h.respond("A a 30 0 #1", "A a 1");
+        h.respond("A b 30 0 #", "A b 4");
+        h.respond("A c 30 0 #", "A c 5");
+        h.grant(call);
+        h.session.check_invariants();
+    }
+}
+
+#[test]
+fn grant_that_needs_confirmation_cancels_the_chain() {
+    let mut h = Harness::chaining();
+    let (_, slot) = h.send_chain(Wait::Forever);
+
+    // The reply takes more than an eighth of the lease.
+    h.now += 4 * SECOND;
+    h.reply(slot, "A a 1 #1");
+    assert_eq!(h.requests(), ["C b", "C c", "K a"]);
+}
+
+#[test]
+fn chain_does_not_overtake_a_release_on_another_connection() {
+    let mut h = Harness::chaining();
+    let lock = h.hold("b", 30_000, false).lock;
+    h.submit(Command::ReleaseLock { lock });
+    let (release_slot, _) = h.request("R b ");
+
+    h.submit(acquire_all(["a", "b", "c"], Wait::No));
+    let (slot, _) = h.request("A a ");
+    assert_ne!(slot, release_slot);
+    assert!(h.requests().is_empty());
+}
+
+#[test]
+fn silent_server_fails_a_chain_as_early_as_a_single_request() {
+    for wait in [Wait::No, wait_ms(2_000), Wait::Forever] {
+        let outcome = |mut h: Harness| {
+            let call = h.submit(acquire_all(["a", "b", "c"], wait));
+            let (error, time) = failure(&mut h, call);
+            (error.kind().clone(), time)
+        };
+        assert_eq!(
+            outcome(Harness::chaining()),
+            outcome(Harness::connected(&["a:1"]))
+        );
+    }
+}
