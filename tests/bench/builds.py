@@ -11,7 +11,14 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 CLIENTS = ROOT / "tests/bench/clients"
 # The programs that each language needs, besides Rust and Python.
-LANGUAGES = {"python": [], "node": ["node"], "go": ["go"], "java": ["java", "javac", "mvn"]}
+LANGUAGES = {
+    "python": [],
+    "node": ["node"],
+    "go": ["go"],
+    "java": ["java", "javac", "mvn"],
+    "rust": [],
+    "c": ["cc"],
+}
 PROFILE = os.environ.get("FAIRLOCK_PROFILE", "release")
 OUTPUT = Path(os.environ["CARGO_TARGET_DIR"], "debug" if PROFILE == "dev" else PROFILE).resolve()
 
@@ -32,6 +39,7 @@ PACKAGED = {
     ),
     "libfairlock_node.so": PackagedFile("fairlock-linux-*-gnu-*.tgz", "package/fairlock.node"),
     "libfairlock_java.so": PackagedFile("jni/*-linux-gnu", "libfairlock_java.so"),
+    "libfairlock_c.a": PackagedFile("libfairlock-*-linux-gnu.tar.gz", "*/lib/libfairlock.a"),
 }
 
 
@@ -65,6 +73,10 @@ class Build:
     def java_library(self):
         return self.directory / "libfairlock_java.so"
 
+    def features_program(self, language: str) -> Path:
+        """Returns the executable that repeats the features of the Go, Rust or C client."""
+        return self.directory / f"{language}-features"
+
     def has(self, language):
         """Returns whether the build includes the library of `language`."""
         paths = {
@@ -72,6 +84,8 @@ class Build:
             "node": self.node_path,
             "go": self.go_client,
             "java": self.java_path,
+            "rust": self.features_program("rust"),
+            "c": self.features_program("c"),
         }
         return paths[language].exists()
 
@@ -126,11 +140,11 @@ def build_working_tree(directory, languages, packages):
     """Installs the server and the libraries of `languages` in `directory`, and returns the Build.
 
     The Rust binaries come from the release packages in the directory `packages`, or from Cargo if
-    that is None.
+    that is None. The Go and Rust clients are always compiled from the working tree.
     """
     if not packages:
-        # The Go library is built by its own script, below.
-        cargo_build("server", *(language for language in languages if language != "go"))
+        # The Go and Rust clients are built below.
+        cargo_build("server", *(name for name in languages if name not in {"go", "rust"}))
 
     def copy_binary(name, destination):
         if packages:
@@ -157,13 +171,28 @@ def build_working_tree(directory, languages, packages):
 
     if "go" in languages:
         subprocess.run([ROOT / "bindings/go/generate.sh"], check=True)
-        command = ["go", "build", "-buildvcs=false", "-o", build.go_client]
-        subprocess.run(command, cwd=CLIENTS / "go", check=True)
+        programs = {".": build.go_client, "./features": build.features_program("go")}
+        for package, program in programs.items():
+            command = ["go", "build", "-buildvcs=false", "-o", program, package]
+            subprocess.run(command, cwd=CLIENTS / "go", check=True)
 
     if "java" in languages:
         copy_binary(build.java_library.name, build.java_library)
         sources = (ROOT / "bindings/java/fairlock/src/main/java/io").rglob("*.java")
         options = ["-proc:none", "-cp", java_libraries(), "-d", build.java_path]
-        subprocess.run(["javac", *options, *sources, CLIENTS / "java/Client.java"], check=True)
+        programs = [CLIENTS / "java/Client.java", CLIENTS / "features/Features.java"]
+        subprocess.run(["javac", *options, *sources, *programs], check=True)
+
+    if "rust" in languages:
+        cargo_build("bench")
+        shutil.copy(OUTPUT / "fairlock-features", build.features_program("rust"))
+
+    if "c" in languages:
+        library = directory / "libfairlock_c.a"
+        copy_binary(library.name, library)
+        options = ["-std=c23", "-O2", "-Wall", "-Wextra", "-I", ROOT / "bindings/c/include"]
+        inputs = [CLIENTS / "features/features.c", library, "-lpthread", "-lm", "-ldl"]
+        subprocess.run(["cc", *options, *inputs, "-o", build.features_program("c")], check=True)
+        library.unlink()
 
     return build

@@ -3,12 +3,14 @@
 Prints the tables of docs/performance.md, and logs every sample to standard error. The `contention`
 section in all languages also rewrites docs/waits.svg. Use an idle Linux machine with at least two
 cores. Building etcd needs Go, `instructions` needs valgrind, and `contention` needs PostgreSQL.
+`features` needs openssl. `targets` counts system calls if perf may read tracepoints, as root may.
 
 FAIRLOCK_PROFILE selects another Cargo profile than `release`. BUILD=no skips Cargo.
 REDIS_SERVER selects another program than that of conda-forge.
 """
 
 import argparse
+import math
 import os
 import re
 import resource
@@ -20,11 +22,14 @@ import tempfile
 import time
 from pathlib import Path
 
+import sections
 from builds import LANGUAGES, Build, build_generator, build_working_tree
+from features import MAX_SIZE, features
 from measure import Bench
-from sections import SECTIONS
 from systems import CORES, BenchmarkError, Redis
+from targets import targets
 
+SECTIONS = sections.SECTIONS | {"features": features, "targets": targets}
 # In cores. An empirical limit, above which a section is marked as unreliable.
 MAX_BACKGROUND_LOAD = 0.15
 DEFAULT_ROUNDS = 5
@@ -32,8 +37,20 @@ DEFAULT_SECONDS = 1
 # The defaults with --quick.
 QUICK_ROUNDS = 1
 QUICK_SECONDS = 0.05
-# The sections that need the client libraries.
-CLIENT_SECTIONS = {"clients", "network", "contention"}
+DEFAULT_SIZES = "10,400"
+QUICK_SIZES = "2"
+# The sections that need the client libraries, and their languages.
+SECTION_LANGUAGES = {
+    "clients": sections.LANGUAGE_NAMES,
+    "network": sections.LANGUAGE_NAMES,
+    "contention": sections.LANGUAGE_NAMES,
+    "features": LANGUAGES,
+    "targets": LANGUAGES,
+}
+
+
+def size_list(text: str) -> list[int]:
+    return sorted({int(size) for size in text.split(",")})
 
 
 def argument_parser():
@@ -48,7 +65,10 @@ def argument_parser():
     add("--save", type=path, metavar="DIR", help="only build the working tree into a new directory")
     add("--build", type=path, metavar="DIR", help="measure a saved build, not the working tree")
     add(
-        "--baseline", type=path, metavar="DIR", help="also measure a saved build, except in scaling"
+        "--baseline",
+        type=path,
+        metavar="DIR",
+        help="also measure a saved build, except in scaling, features and targets",
     )
     add(
         "--languages",
@@ -70,6 +90,13 @@ def argument_parser():
         type=float,
         help=f"duration of most samples; the longer ones scale (default: {DEFAULT_SECONDS})",
     )
+    add(
+        "--sizes",
+        type=size_list,
+        metavar="LIST",
+        help=f"numbers of keys, holders or users in features (default: {DEFAULT_SIZES})",
+    )
+    add("--scale", type=float, default=1, metavar="FACTOR", help="multiplies the sizes in targets")
     add("--quick", action="store_true", help="only check that everything runs; keeps the chart")
     return parser
 
@@ -84,8 +111,15 @@ def parse_arguments():
         options.rounds = QUICK_ROUNDS if options.quick else DEFAULT_ROUNDS
     if options.seconds is None:
         options.seconds = QUICK_SECONDS if options.quick else DEFAULT_SECONDS
-    if not options.save and CLIENT_SECTIONS.isdisjoint(options.sections):
-        options.languages = []
+    if options.sizes is None:
+        options.sizes = size_list(QUICK_SIZES if options.quick else DEFAULT_SIZES)
+
+    for language in options.languages:
+        if language not in LANGUAGES:
+            parser.error(f"unknown language {language!r}")
+    if not options.save:
+        needed = set().union(*(SECTION_LANGUAGES.get(name, []) for name in options.sections))
+        options.languages = [language for language in options.languages if language in needed]
 
     check_options(parser, options)
     return options
@@ -101,14 +135,16 @@ def check_options(parser, options):
         parser.error("--rounds must be positive")
     if not options.seconds > 0:  # Also rejects NaN.
         parser.error("--seconds must be positive")
+    if not 0 < options.scale < math.inf:
+        parser.error("--scale must be positive")
+    if not all(1 <= size <= MAX_SIZE for size in options.sizes):
+        parser.error(f"--sizes must be from 1 to {MAX_SIZE}")
     if options.build and options.packages:
         parser.error("--build and --packages exclude each other")
     if options.save and options.save.exists():
         parser.error(f"{options.save} already exists")
 
     for language in options.languages:
-        if language not in LANGUAGES:
-            parser.error(f"unknown language {language!r}")
         for program in LANGUAGES[language]:
             if not shutil.which(program):
                 parser.error(f"{language} needs {program}; install it or use --languages")
@@ -195,6 +231,8 @@ def prepare_bench(options, scratch):
         rounds=options.rounds,
         seconds=options.seconds,
         quick=options.quick,
+        sizes=options.sizes,
+        scale=options.scale,
     )
 
 

@@ -55,6 +55,10 @@ class Bench:
     rounds: int
     seconds: float
     quick: bool
+    # The numbers of keys, holders or users in the `features` section.
+    sizes: list[int]
+    # Multiplies the sizes of the `targets` section.
+    scale: float
 
     def size(self, count):
         """Scales a count down for a quick run."""
@@ -72,15 +76,16 @@ class Bench:
             order.rotate(-1)
         return results
 
-    def load(self, system, workload, core=LOAD_CORE, **options):
+    def load(self, system, workload, core=LOAD_CORE, protocol=None, **options):
         """Runs a workload against the system's leader, and returns a sample.
 
-        `options` become options of the generator. In the sample, `server_cpu` and `generator_cpu`
-        are fractions of one core, `cpu_per_pair` is in microseconds, and `rss` is in bytes.
+        `protocol` replaces that of the system, and `options` become options of the generator. In
+        the sample, `server_cpu` and `generator_cpu` are fractions of one core, `cpu_per_pair` is in
+        microseconds, and `rss` is in bytes.
         """
         leader = system.leader()
         server = leader.process
-        command = [self.generator, "run", system.protocol, leader.address, workload]
+        command = [self.generator, "run", protocol or system.protocol, leader.address, workload]
         for name, value in {"seconds": self.seconds, **options}.items():
             command += ["--" + name.replace("_", "-"), value]
 

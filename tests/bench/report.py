@@ -74,7 +74,7 @@ def mebibytes(size):
     return f"{number(size / 2**20, 2)} MiB"
 
 
-def table(rows):
+def table(rows, missing="Not measured"):
     """Each row maps headings to cells. The first row has all the headings."""
 
     def line(cells):
@@ -83,7 +83,7 @@ def table(rows):
     headings = list(rows[0])
     lines = [line(headings), "|---" * len(headings) + "|"]
     for row in rows:
-        lines.append(line(row.get(heading, "Not measured") for heading in headings))
+        lines.append(line(row.get(heading, missing) for heading in headings))
     return "\n".join(lines)
 
 

@@ -9,7 +9,7 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 from typing import NamedTuple
 
-from builds import LANGUAGES, ROOT
+from builds import ROOT
 from report import (
     Waits,
     duration,
@@ -539,7 +539,7 @@ def contention(bench):
 
     # Every run draws the chart, to check that code. Only a complete run replaces the file.
     image = waits_chart(chart_groups)
-    if not bench.quick and bench.languages == list(LANGUAGES):
+    if not bench.quick and chart_groups.keys() == set(LANGUAGE_NAMES.values()):
         WAITS_CHART.write_text(image)
 
     yield f"![The median, p99 and longest wait for each lock of the table]({WAITS_CHART.name})"

@@ -69,10 +69,17 @@ def settle(processes):
             return
 
 
-def rss_bytes(process):
+def rss_bytes(process, field="VmRSS"):
+    """Returns the resident memory, or with `VmHWM` its peak. That of a zombie is zero."""
     status = Path(f"/proc/{process.pid}/status").read_text()
-    kibibytes = int(re.search(r"^VmRSS:\s*(\d+)", status, re.M)[1])
-    return kibibytes * 1024
+    kibibytes = re.search(rf"^{field}:\s*(\d+)", status, re.M)
+    return int(kibibytes[1]) * 1024 if kibibytes else 0
+
+
+def written_bytes(process: subprocess.Popen) -> int:
+    """Returns the number of bytes that a process has written to disk, in whole pages."""
+    counters = Path(f"/proc/{process.pid}/io").read_text()
+    return int(re.search(r"^write_bytes: (\d+)", counters, re.M)[1])
 
 
 def free_addresses(count):
@@ -384,18 +391,25 @@ class PostgreSQL(System):
 
 
 class Proxy(System):
-    """Delays the requests to a running server."""
+    """Delays the requests to a running server: to its leader, or else to the address `target`."""
 
-    def __init__(self, generator, server, micros):
+    def __init__(self, generator, server, micros, target=None):
         super().__init__(cores=[None])
         self.generator = generator
         self.server = server
         self.micros = micros
+        self.target = target
         self.protocol = server.protocol
 
     def command(self, index):
-        target = self.server.leader().address
-        return [self.generator, "delay", self.addresses[index], target, self.micros]
+        target = self.target or self.server.leader().address
+        counter = self.peer_addresses[index]
+        return [self.generator, "delay", self.addresses[index], counter, target, self.micros]
+
+    def round_trips(self) -> int:
+        """Returns the number of round trips so far, as src/delay.rs defines them."""
+        with connect(self.peer_addresses[0]) as connection:
+            return int(connection.makefile().readline())
 
     def is_serving(self, address):
         connect(address).close()

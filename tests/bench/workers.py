@@ -15,7 +15,7 @@ import subprocess
 import sys
 from typing import NamedTuple
 
-from builds import CLIENTS, java_libraries
+from builds import CLIENTS, Build, java_libraries
 from systems import ENVIRONMENT, BenchmarkError, settle, spawn
 
 CONTENDERS = 8
@@ -31,6 +31,21 @@ class Reply(NamedTuple):
     micros: list
 
 
+def java_command(build: Build, main_class: str) -> list[str]:
+    return [
+        *("java", "-cp", f"{build.java_path}:{java_libraries()}"),
+        "--enable-native-access=ALL-UNNAMED",
+        f"-Dfairlock.native.path={build.java_library}",
+        *("-Dorg.slf4j.simpleLogger.defaultLogLevel=error", main_class),
+    ]
+
+
+def client_environment(build: Build) -> dict[str, str]:
+    """Returns the variables with which Python and Node.js find the libraries."""
+    node_path = f"{build.node_path}:{ENVIRONMENT['NODE_PATH']}"
+    return ENVIRONMENT | {"PYTHONPATH": str(build.python_path), "NODE_PATH": node_path}
+
+
 class Workers:
     """Processes that use one library. As a context manager, it starts and stops them."""
 
@@ -44,12 +59,7 @@ class Workers:
 
     def command(self):
         if self.language == "java":
-            return [
-                *("java", "-cp", f"{self.build.java_path}:{java_libraries()}"),
-                "--enable-native-access=ALL-UNNAMED",
-                f"-Dfairlock.native.path={self.build.java_library}",
-                *("-Dorg.slf4j.simpleLogger.defaultLogLevel=error", "Client"),
-            ]
+            return java_command(self.build, "Client")
         return {
             "python": [sys.executable, CLIENTS / "client.py"],
             "node": ["node", CLIENTS / "client.cjs"],
@@ -58,8 +68,7 @@ class Workers:
 
     def __enter__(self):
         command = [*self.command(), self.library, self.system.leader().address]
-        node_path = f"{self.build.node_path}:{ENVIRONMENT['NODE_PATH']}"
-        env = ENVIRONMENT | {"PYTHONPATH": self.build.python_path, "NODE_PATH": node_path}
+        env = client_environment(self.build)
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
         self.processes = [spawn(command, env=env, **pipes) for _ in range(self.count)]
         return self

@@ -28,7 +28,8 @@ const VARINT_MORE: u8 = 0x80;
 /// `LeaseGrantResponse.ID`
 const LEASE_ID: u64 = 2;
 /// The other responses have this field only on success. It is the `succeeded` of a transaction, the
-/// `key` of a lock, the number of keys `deleted`, or the `version` in a status.
+/// `key` of a lock, the number of keys `deleted`, the `kvs` of a range, or the `version` in a
+/// status.
 const SUCCESS: u64 = 2;
 /// `Compare.CompareTarget.CREATE`
 const COMPARE_CREATE_REVISION: u64 = 1;
@@ -77,6 +78,21 @@ impl Etcd {
             releasing: false,
             deferred: None,
         })
+    }
+
+    /// Creates a key with an empty value.
+    pub(crate) async fn put(&mut self, key: &[u8]) -> Result<(), Failure> {
+        let request = Message::default().bytes(1, key);
+        let path = "/etcdserverpb.KV/Put";
+        self.channel.call(LockReply::Pong, path, &request.encoded);
+        self.channel.recv().await.map(drop)
+    }
+
+    /// Buffers a `RangeRequest` for one key (1), which is linearizable by default.
+    pub(crate) fn get(&mut self, key: &[u8], reply: LockReply) {
+        let request = Message::default().bytes(1, key);
+        let path = "/etcdserverpb.KV/Range";
+        self.channel.call(reply, path, &request.encoded);
     }
 
     fn send_deferred_acquire(&mut self) {

@@ -25,6 +25,7 @@ mod delay;
 mod etcd;
 mod exit;
 mod grpc;
+mod reads;
 mod redis;
 
 use clap::{Args, Parser, ValueEnum};
@@ -33,6 +34,7 @@ use etcd::Etcd;
 use exit::Failure;
 use fairlock::__internal::net::Address;
 use host::Process;
+use reads::{EtcdReader, FairlockReader, Query};
 use redis::Redis;
 use serde_json::{Value, json};
 use stats::Measurements;
@@ -58,6 +60,8 @@ enum Command {
     /// Forward connections to a server, and delay their requests
     Delay {
         address: String,
+        /// The address that reports the number of round trips
+        counter: String,
         server: String,
         micros: u64,
     },
@@ -101,6 +105,14 @@ enum Protocol {
     /// Redis, with `WAIT` for one replica before a grant counts
     RedisWait,
     Etcd,
+    /// Only inspect the key `busy`. With this and the following protocols, a pair is two reads
+    Inspect,
+    /// Only ask for the leader of `busy`
+    Leader,
+    /// Only try to acquire `busy`, which must be held
+    Refused,
+    /// Only read one key of etcd
+    EtcdGet,
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -109,9 +121,13 @@ async fn main() -> ExitCode {
         Command::Run(options) => LocalSet::new().run_until(run(&options)).await,
         Command::Delay {
             address,
+            counter,
             server,
             micros,
-        } => delay::serve(&address, &server, Duration::from_micros(micros)).map_err(Failure::other),
+        } => {
+            let delay = Duration::from_micros(micros);
+            delay::serve(&address, &counter, &server, delay).map_err(Failure::other)
+        }
     };
 
     let Err(failure) = result else {
@@ -145,11 +161,16 @@ async fn run(options: &Options) -> Result<(), Failure> {
 
     let target = &target;
     let contended = workload.kind == Kind::HotKey;
+    let reader = |query| move || FairlockReader::open(target, query);
     let tasks = match options.protocol {
         Protocol::Fairlock => spawn(workload, &shared, || BenchConnection::open(target)).await,
         Protocol::Redis => spawn(workload, &shared, || Redis::open(target, false)).await,
         Protocol::RedisWait => spawn(workload, &shared, || Redis::open(target, true)).await,
         Protocol::Etcd => spawn(workload, &shared, || Etcd::open(target, contended)).await,
+        Protocol::Inspect => spawn(workload, &shared, reader(Query::Inspect)).await,
+        Protocol::Leader => spawn(workload, &shared, reader(Query::Leader)).await,
+        Protocol::Refused => spawn(workload, &shared, reader(Query::RefusedTry)).await,
+        Protocol::EtcdGet => spawn(workload, &shared, || EtcdReader::open(target)).await,
     }?;
 
     // The time spent connecting must not count as a stall.
