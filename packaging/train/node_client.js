@@ -21,6 +21,9 @@ async function main() {
 
   await work(client, 'single', ROUNDS)
 
+  const keys = Array.from({ length: 16 }, (_, n) => `set:${n}`)
+  for (let round = 0; round < ROUNDS / 16; round++) await client.withLockAll(keys, () => {})
+
   // Two tasks contend for each key.
   const tasks = Array.from({ length: 64 }, (_, n) => work(client, `k:${n >> 1}`, ROUNDS / 16))
   await Promise.all(tasks)

@@ -18,6 +18,12 @@ def work(client, key, rounds):
         lock.release()
 
 
+def use_lock_sets(client: fairlock.Client, rounds: int) -> None:
+    keys = [f"set:{number}" for number in range(16)]
+    for _ in range(rounds):
+        client.acquire_all(keys).release()
+
+
 async def work_async(client, key, rounds):
     for _ in range(rounds):
         async with client.lock(key) as lock:
@@ -39,6 +45,7 @@ async def train_asyncio(address):
 def train_threads(address):
     with fairlock.Client(address) as client, ThreadPoolExecutor(8) as threads:
         work(client, "single", ROUNDS)
+        use_lock_sets(client, ROUNDS // 16)
 
         # Two threads contend for each key.
         futures = [threads.submit(work, client, f"k:{n // 2}", ROUNDS // 8) for n in range(8)]

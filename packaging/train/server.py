@@ -127,6 +127,18 @@ def use_every_mode(address, rounds):
                 exchange([request.format(*grant.split()) for grant in grants])
 
 
+def use_lock_sets(address, rounds):
+    """Acquires free sets with chained requests, and releases them."""
+    with connect(address) as exchange:
+        exchange([f"H 1 id={os.urandom(16).hex()} name=training"])
+
+        for number in range(rounds):
+            first, *later = range(FIRST_TAG + number * 64, FIRST_TAG + number * 64 + 64)
+            chain = [f"A set:{tag} 30 0 if_granted={tag - 1} #{tag}" for tag in later]
+            grants = exchange([f"A set:{first} 30 0 #{first}", *chain])
+            exchange(["R {1} {2} {3}".format(*grant.split()) for grant in grants])
+
+
 def train_single_node():
     [address] = free_addresses(1)
     with node(address, "--listen", address):
@@ -134,6 +146,7 @@ def train_single_node():
         bench(address, "--workload=pipelined,held", "--key-bytes=45")
         bench(address, "--workload=pipelined", "--key-bytes=200")
         use_every_mode(address, 1000)
+        use_lock_sets(address, 200)
 
 
 def train_tls_and_passwords():
