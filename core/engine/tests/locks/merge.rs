@@ -35,6 +35,21 @@ fn same_request_keeps_latest_attempt() {
 }
 
 #[test]
+fn copy_of_the_same_attempt_cancels_a_revocation() {
+    let (mut node, [a]) = setup();
+    let grant = granted(node.request(a, "k", tag(1, 0)));
+    let table = node.engine.table();
+    let copy = table.grant(node.now, key("k"), grant.token).unwrap();
+
+    // This node could not deliver the grant, but the other node may have answered a resend.
+    node.disconnect(a, &[grant]);
+    node.merge(&copy);
+
+    node.advance(2 * GRACE);
+    assert!(node.engine.table().holds(grant));
+}
+
+#[test]
 fn same_token_keeps_later_deadline() {
     let (mut node, [a]) = setup();
     let token = node.hold(a, "k").token;
