@@ -7,6 +7,9 @@
 //! A chain is never resent. If the request before it has to be resent, or its grant has to be
 //! confirmed, the chain is cancelled, and the set continues key by key. Otherwise it could hold
 //! later keys, without renewing them, while it waits for an earlier one.
+//!
+//! Other calls then send no chain until the client receives a grant. Otherwise every call that fails
+//! during an outage would leave a cancel for each of its keys.
 
 use super::cancel::CancelOp;
 use super::operation::OpContext;
@@ -18,6 +21,9 @@ use std::collections::VecDeque;
 
 /// The lowest limit on the length of a chain.
 const MIN_CHAIN_LIMIT: usize = 16;
+/// The limit on the size of a chain. Its cancels queue behind it, and a closing client waits only
+/// briefly for those.
+const MAX_CHAIN_BYTES: usize = 64 << 10;
 
 /// The keys of a set that follow the current key, and the state of their chain.
 pub(super) struct LaterKeys {
@@ -61,7 +67,7 @@ impl LaterKeys {
     ) {
         // Any other node would probably redirect the whole chain.
         let pool = &cx.router.pool;
-        if !pool.is_own(slot) || !pool[slot].supports_chains() {
+        if cx.chains_paused || !pool.is_own(slot) || !pool[slot].supports_chains() {
             return;
         }
 
@@ -70,8 +76,15 @@ impl LaterKeys {
             self.chain_limit /= 2;
         }
 
+        let buffered = |cx: &OpContext| cx.router.pool[slot].stream.send_buffer.len();
+        let end = buffered(cx) + MAX_CHAIN_BYTES;
+
         let mut previous = first;
         for key in self.keys.iter().take(limit) {
+            if buffered(cx) >= end {
+                break;
+            }
+
             // The request must not overtake another for its key, such as a release (Clients 14).
             if cx.router.is_pinned_elsewhere(key, exchange.id, slot) {
                 break;
@@ -102,6 +115,7 @@ impl LaterKeys {
             };
             self.cancelled.push_back(tag);
             self.chain_limit = 0;
+            cx.chains_paused = true;
 
             if has_min_hold {
                 cx.late_grants.waive_min_hold(tag);

@@ -135,6 +135,34 @@ fn busy_keys_cause_a_linear_number_of_requests() {
 }
 
 #[test]
+fn chain_of_long_keys_is_limited_in_bytes() {
+    let mut h = Harness::chaining();
+    let keys = (0..1024).map(|number| format!("{number:0500}"));
+    h.submit(acquire_all(keys, Wait::Forever));
+
+    // Each request has a little over 500 bytes, and the limit is 64 KiB.
+    let requests = h.all_lines().len();
+    assert!((120..130).contains(&requests), "{requests}");
+}
+
+#[test]
+fn cancelled_chain_pauses_chains_until_the_next_grant() {
+    // The node answers nothing, as in an outage, and the caller gives up.
+    let mut h = Harness::chaining();
+    let (call, _) = h.send_chain(Wait::Forever);
+    h.cancel(call);
+    assert_eq!(h.requests(), ["C a", "C b", "C c"]);
+
+    // Another call could only add to the cancels that must be repeated.
+    h.submit(acquire_all(["x", "y", "z"], Wait::Forever));
+    let [(slot, line)] = h.all_lines().try_into().unwrap();
+    assert_eq!(opcode_and_key(&line), "A x");
+
+    h.reply(slot, &format!("A x 1 {}", tag(&line)));
+    assert_eq!(h.requests(), ["A y", "A z"]);
+}
+
+#[test]
 fn earlier_server_gets_no_chain() {
     let cost = acquire_numbered(Harness::connected(&["a:1"]), 100, |_| false);
     assert_eq!(cost.round_trips, 100);
