@@ -296,25 +296,31 @@ impl RaftLogWriter {
 
     /// Rewrites and fsyncs the file [`SYNCED`], so that the caller can time the disk. No file
     /// changes or grows. The write is needed because an fsync of a clean file may skip the disk.
+    ///
+    /// The writer remains usable after an error, because that file may always be out of date.
     pub(crate) fn check_disk(&mut self) -> io::Result<()> {
-        self.record_synced(self.last)?;
-        self.files.write(SYNCED, || self.synced_file.sync())
+        self.synced_file.overwrite(&self.synced_contents())?;
+        self.synced_file.sync()
     }
 
     /// Makes `last` the log's last frame, and records in the file [`SYNCED`] that it is durable.
     fn record_synced(&mut self, last: u64) -> io::Result<()> {
         self.last = last;
+        let bytes = self.synced_contents();
+        self.files
+            .write(SYNCED, || self.synced_file.overwrite(&bytes))
+    }
 
-        // Build the same single frame as `Files::replace`. The number has a fixed width, so the
-        // file keeps its length and can be overwritten in place.
+    /// Builds the same single frame as [`Files::replace`]. The number has a fixed width, so the file
+    /// [`SYNCED`] keeps its length and can be overwritten in place.
+    fn synced_contents(&self) -> Vec<u8> {
         let position = FramePosition {
             number: 0,
             synced: 0,
         };
         let mut bytes = version::header(KIND).into_bytes();
-        push_frame(position, &[last.to_le_bytes()], &mut bytes);
-        self.files
-            .write(SYNCED, || self.synced_file.overwrite(&bytes))
+        push_frame(position, &[self.last.to_le_bytes()], &mut bytes);
+        bytes
     }
 }
 

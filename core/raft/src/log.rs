@@ -202,9 +202,12 @@ async fn write_jobs(
 
     loop {
         // Take all queued jobs. Only a write shows that the disk has stalled or recovered, and
-        // reads cause none. So if no job arrives, continue with a disk check.
+        // reads cause none. So if no job arrives, continue with a disk check. Check a slow disk
+        // sooner, or the wait itself would make a brief stall look like a lasting one.
+        let is_slow = lock(&slow_from).is_some();
+        let idle_time = if is_slow { slow_after / 4 } else { slow_after };
         let receive = receiver.recv_many(&mut jobs, usize::MAX);
-        let received = timeout(slow_after, receive).await.ok();
+        let received = timeout(idle_time, receive).await.ok();
         let is_idle = received.is_none();
         let is_closed = received == Some(0);
         if is_closed {
@@ -228,16 +231,22 @@ async fn write_jobs(
         }
 
         let task = spawn_blocking(move || {
+            let mut check = Ok(());
             match replacement {
                 Some(_) => writer.replace(&writes)?,
-                None if is_idle => writer.check_disk()?,
+                None if is_idle => check = writer.check_disk(),
                 None => writer.append(&writes)?,
             }
-            io::Result::Ok(writer)
+            io::Result::Ok((writer, check))
         });
         let result = task.await.unwrap_or_else(|panic| Err(panic.into()));
 
-        if Instant::now() < deadline {
+        // A failed check has lost nothing, so it only counts as a slow write.
+        if let Ok((_, Err(error))) = &result {
+            if !is_slow {
+                tracing::warn!(%error, "disk check failed");
+            }
+        } else if Instant::now() < deadline {
             *lock(&slow_from) = None;
         }
 
@@ -251,7 +260,7 @@ async fn write_jobs(
 
         // The file's contents are unknown after an error, so end the task. This closes the queue,
         // and later writes fail.
-        let Ok(next) = result else { return };
+        let Ok((next, _)) = result else { return };
         writer = next;
     }
 }

@@ -110,6 +110,36 @@ async fn leader_with_stalled_disk_hands_off_without_writes() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn idle_leader_keeps_its_role_after_one_slow_fsync() {
+    let mut world = cluster_without_writes(3, false).await;
+    let epoch = world.nodes[0].app.epoch;
+
+    // A leader hands off once its fault has lasted 2 s. This fsync ends after 1.4 s of that.
+    let files = world.nodes[0].files.clone();
+    let usual = files.fsync_time();
+    files.set_fsync_time(FOREVER);
+    let has_fault = |world: &World| world.nodes[0].app.status.fault.is_some();
+    world.until(has_fault).await;
+    world.run_for(1400).await;
+    files.set_fsync_time(usual);
+
+    world.run_for(SEVERAL_ELECTIONS_MS).await;
+    assert_eq!(world.nodes[0].app.epoch, epoch);
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_disk_check_causes_a_handoff_but_stops_no_node() {
+    let mut world = cluster_without_writes(3, false).await;
+    world.nodes[0].files.fail_fsync("synced");
+    world.until(|world| world.leader() == Some(1)).await;
+
+    // Without node 2, a commit needs node 0.
+    world.kill(2).await;
+    world.nodes[1].app.idle = false;
+    world.commit(1).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn follower_with_stalled_disk_is_passed_over_without_writes() {
     let mut world = cluster_without_writes(5, true).await;
     let term = world.nodes[0].app.status.term;
