@@ -1,5 +1,7 @@
 """The `targets` section, which checks the operations whose cost could grow out of proportion."""
 
+import math
+import mmap
 import subprocess
 import tempfile
 import time
@@ -194,10 +196,13 @@ def raft_reads(bench: Bench) -> Iterator[Check]:
             for label, workload in workloads.items()
         }
 
+    # Whether or not it reads, each node rewrites one page per second to check its disk.
+    idle_writes = len(raft.processes) * mmap.PAGESIZE * math.ceil(bench.seconds)
+
     for read in protocols:
         operation = f"Raft mode: {read}"
         written = results["1 connection"][read].values("written")
-        yield Check(operation, "Bytes written to disk in a round", written, at_most=0)
+        yield Check(operation, "Bytes written to disk in a round", written, at_most=idle_writes)
 
         for label, rates in results.items():
             both = {"fairlock": rates[read], "etcd": rates["etcd"]}
