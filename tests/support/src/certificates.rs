@@ -9,6 +9,12 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
+/// Generates a P-256 key, which the docs recommend and the benchmarks report. rcgen's default is
+/// P-384, whose handshakes are much slower.
+fn generate_key() -> KeyPair {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()
+}
+
 /// A certificate authority.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
@@ -52,7 +58,7 @@ impl Default for CertOptions {
 impl Authority {
     /// Generates a self-signed authority.
     pub fn new(name: &str) -> Authority {
-        let key = KeyPair::generate().unwrap();
+        let key = generate_key();
         let params = authority_params(name);
         let pem = params.self_signed(&key).unwrap().pem();
 
@@ -66,7 +72,7 @@ impl Authority {
     /// Generates an authority below this one, which expires at the start of `expiry_year`.
     #[must_use]
     pub fn intermediate(&self, name: &str, expiry_year: i32) -> Authority {
-        let key = KeyPair::generate().unwrap();
+        let key = generate_key();
         let mut params = authority_params(name);
         params.not_after = date_time_ymd(expiry_year, 1, 1);
         let pem = params.signed_by(&key, &self.issuer).unwrap().pem();
@@ -85,7 +91,7 @@ impl Authority {
 
     /// Writes a new key and its certificate chain.
     pub fn issue(&self, options: CertOptions, certificate: &Path, key: &Path) {
-        let key_pair = KeyPair::generate().unwrap();
+        let key_pair = generate_key();
 
         let mut params = CertificateParams::new(options.names).unwrap();
         params.extended_key_usages = options.purposes;
