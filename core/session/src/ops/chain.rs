@@ -29,9 +29,11 @@ const MAX_CHAIN_BYTES: usize = 64 << 10;
 pub(super) struct LaterKeys {
     /// The chained requests of the exchange are for the first of these keys.
     keys: VecDeque<Key>,
-    /// The limit on the length of the next chain. It halves with each chain, or else a set whose
-    /// keys are all busy would send a quadratic number of requests.
+    /// The limit on the length of the next chain. It halves whenever the server skips a part of a
+    /// chain, or else a set whose keys are all busy would send a quadratic number of requests.
     chain_limit: usize,
+    /// The number of keys that followed the last chain, if there was one.
+    keys_after_chain: Option<usize>,
     /// The tags that cancel the chained requests for the first keys, once the chain is cancelled.
     cancelled: VecDeque<Tag>,
 }
@@ -41,6 +43,7 @@ impl LaterKeys {
         LaterKeys {
             keys: keys.collect(),
             chain_limit: MAX_SET_KEYS,
+            keys_after_chain: None,
             cancelled: VecDeque::new(),
         }
     }
@@ -71,8 +74,11 @@ impl LaterKeys {
             return;
         }
 
-        let limit = self.chain_limit;
-        if limit > MIN_CHAIN_LIMIT {
+        // If the last chain included the current key, the server has skipped that request.
+        let was_skipped = self
+            .keys_after_chain
+            .is_some_and(|count| self.keys.len() >= count);
+        if was_skipped && self.chain_limit > MIN_CHAIN_LIMIT {
             self.chain_limit /= 2;
         }
 
@@ -80,7 +86,8 @@ impl LaterKeys {
         let end = buffered(cx) + MAX_CHAIN_BYTES;
 
         let mut previous = first;
-        for key in self.keys.iter().take(limit) {
+        let mut unchained = self.keys.len();
+        for key in self.keys.iter().take(self.chain_limit) {
             if buffered(cx) >= end {
                 break;
             }
@@ -94,7 +101,9 @@ impl LaterKeys {
             let request = request(key.as_ref(), tag, Some(previous));
             exchange.send_chained(&request, tag, slot, &mut cx.router, cx.now);
             previous = tag;
+            unchained -= 1;
         }
+        self.keys_after_chain = Some(unchained);
     }
 
     /// Cancels the unanswered chained requests, if there are any, and sends no further chain.

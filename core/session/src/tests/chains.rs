@@ -56,8 +56,18 @@ struct Cost {
 }
 
 /// Acquires the keys `0000` and up. A key whose number `is_busy` is granted after a wait.
-fn acquire_numbered(mut h: Harness, count: usize, is_busy: impl Fn(usize) -> bool) -> Cost {
-    let keys = (0..count).map(|number| format!("{number:04}"));
+fn acquire_numbered(h: Harness, count: usize, is_busy: impl Fn(usize) -> bool) -> Cost {
+    acquire_padded(h, count, 4, is_busy)
+}
+
+/// Like [`acquire_numbered`], with keys of `width` digits.
+fn acquire_padded(
+    mut h: Harness,
+    count: usize,
+    width: usize,
+    is_busy: impl Fn(usize) -> bool,
+) -> Cost {
+    let keys = (0..count).map(|number| format!("{number:0width$}"));
     let call = h.submit(acquire_all(keys, Wait::Forever));
 
     let mut cost = Cost {
@@ -143,6 +153,10 @@ fn chain_of_long_keys_is_limited_in_bytes() {
     // Each request has a little over 500 bytes, and the limit is 64 KiB.
     let requests = h.all_lines().len();
     assert!((120..130).contains(&requests), "{requests}");
+
+    // Only a busy key shortens the later chains, so each of them has those 64 KiB too.
+    let cost = acquire_padded(Harness::chaining(), 1024, 500, |_| false);
+    assert_eq!(cost.round_trips, 9);
 }
 
 #[test]
