@@ -199,13 +199,12 @@ async fn write_jobs(
     slow_after: Duration,
 ) {
     let mut jobs = Vec::new();
+    let mut is_failure_logged = false;
 
     loop {
         // Take all queued jobs. Only a write shows that the disk has stalled or recovered, and
-        // reads cause none. So if no job arrives, continue with a disk check. Check a slow disk
-        // sooner, or the wait itself would make a brief stall look like a lasting one.
-        let is_slow = lock(&slow_from).is_some();
-        let idle_time = if is_slow { slow_after / 4 } else { slow_after };
+        // reads cause none. So if no job arrives, continue with a disk check.
+        let idle_time = time_until_check(*lock(&slow_from), slow_after);
         let receive = receiver.recv_many(&mut jobs, usize::MAX);
         let received = timeout(idle_time, receive).await.ok();
         let is_idle = received.is_none();
@@ -243,11 +242,13 @@ async fn write_jobs(
 
         // A failed check has lost nothing, so it only counts as a slow write.
         if let Ok((_, Err(error))) = &result {
-            if !is_slow {
+            if !is_failure_logged {
                 tracing::warn!(%error, "disk check failed");
             }
+            is_failure_logged = true;
         } else if Instant::now() < deadline {
             *lock(&slow_from) = None;
+            is_failure_logged = false;
         }
 
         for job in jobs.drain(..) {
@@ -262,6 +263,17 @@ async fn write_jobs(
         // and later writes fail.
         let Ok((next, _)) = result else { return };
         writer = next;
+    }
+}
+
+/// Returns how long an idle log waits before its next disk check.
+///
+/// A disk that has just become slow is checked sooner, or the wait itself would make a brief stall
+/// look like a lasting one. One that stays slow is not, because writes queue behind each check.
+fn time_until_check(slow_from: Option<Instant>, slow_after: Duration) -> Duration {
+    match slow_from {
+        Some(time) if time.elapsed() < 2 * slow_after => slow_after / 4,
+        _ => slow_after,
     }
 }
 

@@ -128,7 +128,20 @@ async fn idle_leader_keeps_its_role_after_one_slow_fsync() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn failed_disk_check_causes_a_handoff_but_stops_no_node() {
+async fn disk_that_stays_slow_is_checked_at_the_usual_interval() {
+    let mut world = cluster_without_writes(1, false).await;
+    let files = world.nodes[0].files.clone();
+    files.set_fsync_time(std::time::Duration::from_millis(1200));
+    world.run_for(10_000).await;
+
+    // A write must wait for a check in progress. Each takes 1.2 s, and 1 s passes until the next.
+    let before = files.fsyncs();
+    world.run_for(22_000).await;
+    assert_eq!(files.fsyncs() - before, 10);
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_disk_check_only_causes_a_handoff() {
     let mut world = cluster_without_writes(3, false).await;
     world.nodes[0].files.fail_fsync("synced");
     world.until(|world| world.leader() == Some(1)).await;
