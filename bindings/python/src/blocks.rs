@@ -116,7 +116,7 @@ impl OpenBlocks {
     }
 
     /// Returns the first block that may have one of `keys` and began after `after`.
-    #[pyo3(signature = (keys, *, after))]
+    #[pyo3(signature = (keys, after, /))]
     fn next_with_keys(
         &self,
         keys: &Bound<'_, PyAny>,
@@ -176,9 +176,8 @@ pub(crate) struct EnclosingBlocks {
 impl EnclosingBlocks {
     /// Returns these blocks followed by `block`, and the index to which it has added `block`.
     pub(crate) fn with(&self, block: &Bound<'_, ScopeBlock>) -> (Self, SharedIndex) {
+        // The last index is reused even if its blocks have ended, which saves allocating another.
         let mut prefixes = self.prefixes.clone();
-        prefixes.retain(|prefix| !prefix.is_empty());
-
         let innermost = match prefixes.last().and_then(|last| last.extended(block)) {
             Some(extended) => {
                 prefixes.pop();
@@ -195,6 +194,7 @@ impl EnclosingBlocks {
         };
 
         let index = Arc::clone(&innermost.index);
+        prefixes.retain(|prefix| !prefix.is_empty());
         prefixes.push(innermost);
         (Self { prefixes }, index)
     }
@@ -215,12 +215,17 @@ impl EnclosingBlocks {
     }
 
     /// Returns the outermost block that may have one of `keys` and began after `after`.
-    #[pyo3(signature = (keys, *, after))]
+    #[pyo3(signature = (keys, after, /))]
     fn next_with_keys(
         &self,
         keys: &Bound<'_, PyAny>,
         after: Option<Py<ScopeBlock>>,
     ) -> PyResult<Option<Py<ScopeBlock>>> {
+        // Most scopes are not nested, and need not hash their keys.
+        if self.prefixes.iter().all(Prefix::is_empty) {
+            return Ok(None);
+        }
+
         let hashes = KeyHash::of_each(keys)?;
         Ok(self.prefixes.iter().find_map(|prefix| {
             let index = guard(&prefix.index);
