@@ -66,9 +66,21 @@ pub(super) enum CertUsage {
 pub(super) fn provider() -> Result<Arc<CryptoProvider>, ConfigError> {
     let provider = CryptoProvider::get_default().cloned();
     #[cfg(feature = "ring")]
-    #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
-    let provider = provider.or_else(|| Some(rustls::crypto::ring::default_provider().into()));
+    let provider = provider.or_else(|| Some(ring_provider().into()));
     provider.ok_or(ConfigError::NoProvider)
+}
+
+/// Returns ring's provider, with X25519 as its preferred key exchange.
+///
+/// It would otherwise prefer P-384, which dominates the cost of a handshake. The node's only thread
+/// performs one for every client that reconnects.
+#[cfg(feature = "ring")]
+fn ring_provider() -> CryptoProvider {
+    #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
+    let mut provider = rustls::crypto::ring::default_provider();
+    let groups = &mut provider.kx_groups;
+    groups.sort_by_key(|group| group.name() != rustls::NamedGroup::X25519);
+    provider
 }
 
 /// Calls [`Source::resolve`] for a PEM file.
@@ -195,4 +207,20 @@ fn read(source: &Source) -> Result<Vec<u8>, ConfigError> {
     let lines = contents.split_inclusive(|byte| *byte == b'\n');
     let unmarked = lines.flat_map(|line| line.strip_prefix(mark).unwrap_or(line));
     Ok(unmarked.copied().collect())
+}
+
+#[cfg(all(test, feature = "ring"))]
+mod tests {
+    use super::*;
+    use rustls::NamedGroup;
+
+    #[test]
+    fn x25519_is_preferred_but_not_required() {
+        let groups = ring_provider().kx_groups;
+        let names = Vec::from_iter(groups.iter().map(|group| group.name()));
+
+        assert_eq!(names[0], NamedGroup::X25519);
+        assert!(names.contains(&NamedGroup::secp256r1));
+        assert!(names.contains(&NamedGroup::secp384r1));
+    }
 }
