@@ -17,11 +17,12 @@ from conftest import DEFAULT_LEASE, SHORT_LEASE, TIMEOUT, until
 
 @pytest.mark.slow
 def test_lock_without_a_lease_renews_itself(client: fairlock.Client) -> None:
-    # A lock is renewed after a third of its lease. Just then, a renewed lock has nearly its whole
-    # lease left, and any other has two thirds. The margins allow for a busy machine.
+    # A lock is renewed after a third of its lease, or up to a 24th of it earlier (Leases 7). Just
+    # then, a renewed lock has nearly its whole lease left, and any other about two thirds. The
+    # margins allow for a busy machine.
     margin = 5
     renewed = DEFAULT_LEASE - margin
-    not_renewed = DEFAULT_LEASE * 2 / 3 + 1
+    not_renewed = DEFAULT_LEASE * (2 / 3 + 1 / 24) + 1
 
     def remaining_on_server(key: str) -> float:
         return client.inspect(key).remaining or 0
