@@ -31,6 +31,9 @@ async function findFirst(page, query) {
   await page.goto(`${page.url().split('#')[0]}#`)
   await page.locator('#results').waitFor({ state: 'hidden' })
   await search(page, query)
+
+  // The hidden results still have the text of the previous search.
+  await page.locator('#results').waitFor({ state: 'visible' })
   await waitForText(page, 'found', 'Open')
   return page.locator('#locks td').first().textContent()
 }
