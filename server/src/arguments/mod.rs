@@ -80,8 +80,8 @@ fn shorten_help(subcommand: clap::Command) -> clap::Command {
     })
 }
 
-/// Treats empty environment variables as unset. Compose files often produce them. [`Given::load`]
-/// refuses those that a server must not silently lack.
+/// Treats empty environment variables as unset. Compose files often produce them.
+/// [`Given::load`](crate::settings::Given::load) refuses those that a server must not silently lack.
 fn ignore_empty_env(command: clap::Command) -> clap::Command {
     command.mut_subcommands(|subcommand| {
         subcommand.mut_args(
