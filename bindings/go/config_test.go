@@ -154,6 +154,25 @@ func TestDialFunctionCarriesTLSWithClientCertificate(t *testing.T) {
 	wantError(t, certified.Connect(t.Context()), nil)
 }
 
+func TestHandshakeWithNodeNeedsNoSecondHello(t *testing.T) {
+	t.Parallel()
+	cert := newCertificate(t)
+	server := fairlocktest.Start(t, "--tls-cert", cert.file, "--tls-key", cert.keyFile)
+
+	verify := func(state tls.ConnectionState) error {
+		if state.HelloRetryRequest || state.CurveID != tls.X25519 {
+			return fmt.Errorf("got %v, retried: %t", state.CurveID, state.HelloRetryRequest)
+		}
+		return nil
+	}
+	client := newClient(t, fairlock.Config{
+		Servers: server.Addr, CAFile: cert.file,
+		TLS:      &tls.Config{ServerName: "localhost", VerifyConnection: verify},
+		RetryFor: -1, // Do not retry.
+	})
+	wantError(t, client.Connect(t.Context()), nil)
+}
+
 func TestClientCertificateOfOutdatedCAIsExplained(t *testing.T) {
 	t.Parallel()
 	// Both certificates are self-signed, and have the same name.

@@ -202,6 +202,10 @@ func loadTLS(base *tls.Config, s settings) (*tls.Config, error) {
 	if config.ServerName == "" {
 		config.ServerName = s.serverName
 	}
+	if len(config.CurvePreferences) == 0 {
+		// A node selects P-384 whenever it is offered. That is slow, and needs a second hello.
+		config.CurvePreferences = []tls.CurveID{tls.X25519MLKEM768, tls.X25519, tls.CurveP256}
+	}
 
 	if s.caFile != "" && config.RootCAs == nil {
 		pem, err := readPEM(s.caFile)

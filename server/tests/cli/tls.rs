@@ -4,7 +4,12 @@ use crate::exit;
 use crate::support::Server;
 use fairlock_test_support::{Process, TempDir, certificates, eventually, fairlock, outcome};
 use rustix::process::Signal;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{HandshakeKind, NamedGroup, ServerConfig, ServerConnection};
+use std::net::TcpListener;
 use std::time::Duration;
+use tokio_rustls::rustls;
 
 /// Returns a directory with the files that [`certificates::write_all`] describes.
 fn certificate_dir(name: &str) -> TempDir {
@@ -20,6 +25,36 @@ fn start(dir: &TempDir, extra_args: &[&str]) -> Server {
     let mut arguments = vec!["--tls-cert", &certificate, "--tls-key", &key];
     arguments.extend(extra_args);
     Server::start_with(&arguments, &[])
+}
+
+#[test]
+fn client_negotiates_x25519_without_a_second_hello() {
+    let dir = certificate_dir("tls-group");
+    let certificate = CertificateDer::from_pem_file(dir.join("server.pem")).unwrap();
+    let key = PrivateKeyDer::from_pem_file(dir.join("server.key")).unwrap();
+
+    // A node has this provider too, but does not report what it has negotiated.
+    #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
+    let provider = rustls::crypto::ring::default_provider();
+    let config = ServerConfig::builder_with_provider(provider.into())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(vec![certificate], key)
+        .unwrap();
+
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let servers = format!("--servers={}", listener.local_addr().unwrap());
+    let ca = format!("--ca-file={}", dir.file("ca.pem"));
+    let _client = Process::start(fairlock(["inspect", "k", &servers, &ca]));
+
+    let (mut socket, _) = listener.accept().unwrap();
+    let mut connection = ServerConnection::new(config.into()).unwrap();
+    connection.complete_io(&mut socket).unwrap();
+
+    let group = connection.negotiated_key_exchange_group().unwrap();
+    assert_eq!(group.name(), NamedGroup::X25519);
+    assert_eq!(connection.handshake_kind(), Some(HandshakeKind::Full));
 }
 
 #[test]

@@ -11,7 +11,7 @@ use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
-use rustls::{CertificateError, Error, RootCertStore};
+use rustls::{CertificateError, Error, NamedGroup, RootCertStore};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -66,21 +66,22 @@ pub(super) enum CertUsage {
 pub(super) fn provider() -> Result<Arc<CryptoProvider>, ConfigError> {
     let provider = CryptoProvider::get_default().cloned();
     #[cfg(feature = "ring")]
-    let provider = provider.or_else(|| Some(ring_provider().into()));
+    #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
+    let provider = provider.or_else(|| Some(rustls::crypto::ring::default_provider().into()));
     provider.ok_or(ConfigError::NoProvider)
 }
 
-/// Returns ring's provider, with X25519 as its preferred key exchange.
+/// Like [`provider`], but ring's does not offer the key exchange P-384.
 ///
-/// It would otherwise prefer P-384, which dominates the cost of a handshake. The node's only thread
-/// performs one for every client that reconnects.
-#[cfg(feature = "ring")]
-fn ring_provider() -> CryptoProvider {
-    #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
-    let mut provider = rustls::crypto::ring::default_provider();
-    let groups = &mut provider.kx_groups;
-    groups.sort_by_key(|group| group.name() != rustls::NamedGroup::X25519);
-    provider
+/// A rustls server selects P-384 whenever it is offered, and it then takes most of a handshake's
+/// time. The node's only thread performs a handshake for every client that reconnects.
+pub(super) fn client_provider() -> Result<Arc<CryptoProvider>, ConfigError> {
+    let mut provider = provider()?;
+    if CryptoProvider::get_default().is_none() {
+        let groups = &mut Arc::make_mut(&mut provider).kx_groups;
+        groups.retain(|group| group.name() != NamedGroup::secp384r1);
+    }
+    Ok(provider)
 }
 
 /// Calls [`Source::resolve`] for a PEM file.
@@ -207,20 +208,4 @@ fn read(source: &Source) -> Result<Vec<u8>, ConfigError> {
     let lines = contents.split_inclusive(|byte| *byte == b'\n');
     let unmarked = lines.flat_map(|line| line.strip_prefix(mark).unwrap_or(line));
     Ok(unmarked.copied().collect())
-}
-
-#[cfg(all(test, feature = "ring"))]
-mod tests {
-    use super::*;
-    use rustls::NamedGroup;
-
-    #[test]
-    fn x25519_is_preferred_but_not_required() {
-        let groups = ring_provider().kx_groups;
-        let names = Vec::from_iter(groups.iter().map(|group| group.name()));
-
-        assert_eq!(names[0], NamedGroup::X25519);
-        assert!(names.contains(&NamedGroup::secp256r1));
-        assert!(names.contains(&NamedGroup::secp384r1));
-    }
 }
