@@ -219,6 +219,14 @@ impl Process {
         self.status_bytes("VmHWM:")
     }
 
+    /// Like [`Self::peak_rss`], without the pages of the executable and its libraries. Their number
+    /// varies by megabytes between runs.
+    #[must_use]
+    pub fn peak_rss_without_files(&self) -> u64 {
+        let files = self.status_bytes("RssFile:");
+        self.peak_rss().saturating_sub(files)
+    }
+
     /// Returns a size from `/proc/PID/status`, in bytes.
     fn status_bytes(&self, field: &str) -> u64 {
         let status = self.proc("status");

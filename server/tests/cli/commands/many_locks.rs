@@ -131,7 +131,7 @@ fn peak_memory(server: &Server, line: &str) -> u64 {
     let process = Process::start(command);
 
     output.read_exact(&mut [0]).expect("output");
-    process.peak_rss()
+    process.peak_rss_without_files()
 }
 
 #[cfg(target_os = "linux")]
