@@ -154,7 +154,7 @@ func TestDialFunctionCarriesTLSWithClientCertificate(t *testing.T) {
 	wantError(t, certified.Connect(t.Context()), nil)
 }
 
-func TestHandshakeWithNodeNeedsNoSecondHello(t *testing.T) {
+func TestHandshakeWithNodeUsesX25519(t *testing.T) {
 	t.Parallel()
 	cert := newCertificate(t)
 	server := fairlocktest.Start(t, "--tls-cert", cert.file, "--tls-key", cert.keyFile)

@@ -203,7 +203,7 @@ func loadTLS(base *tls.Config, s settings) (*tls.Config, error) {
 		config.ServerName = s.serverName
 	}
 	if len(config.CurvePreferences) == 0 {
-		// A node selects P-384 whenever it is offered. That is slow, and needs a second hello.
+		// A node selects P-384 whenever it is offered. That takes most of a handshake's time.
 		config.CurvePreferences = []tls.CurveID{tls.X25519MLKEM768, tls.X25519, tls.CurveP256}
 	}
 
