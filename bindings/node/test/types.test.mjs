@@ -1,4 +1,5 @@
 // Checks the declarations against a program that uses them, and against the package's JavaScript.
+// The admin page is checked here too, because it needs the same compiler.
 
 import assert from 'node:assert/strict'
 import { execFile } from 'node:child_process'
@@ -62,6 +63,10 @@ test('the fixture passes tsc --strict', async (t) => {
 
 test('the JavaScript implements the declarations', async () => {
   await assertCompiles(['--project', 'tools'], packageDir)
+})
+
+test("the modules of the server's admin page pass tsc", async () => {
+  await assertCompiles(['--project', '../../server/src/admin/page'], packageDir)
 })
 
 // The compiler cannot check this, because it resolves index.js to index.d.ts.

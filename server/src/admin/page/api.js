@@ -1,11 +1,18 @@
 // Requests to the node's JSON endpoints.
 
-const POLL_MS = 1000
+/** @import { Key } from './json.js' */
+
+export const POLL_MS = 1000
 const TIMEOUT_MS = 5000
 
-class NetworkError extends Error {}
+export class NetworkError extends Error {}
 
-async function fetchJson(path) {
+/**
+ * @template T
+ * @param {string} path
+ * @returns {Promise<T>}
+ */
+export async function fetchJson(path) {
   // `fetch` rejects a URL with credentials, which a relative one would inherit from the page.
   const url = new URL(path, location.origin + location.pathname)
 
@@ -27,7 +34,12 @@ async function fetchJson(path) {
   return JSON.parse(text)
 }
 
-/** Returns the reason in the body of an error response, which is JSON or plain text. */
+/**
+ * Returns the reason in the body of an error response, which is JSON or plain text.
+ *
+ * @param {string} body
+ * @returns {string}
+ */
 function errorReason(body) {
   try {
     return JSON.parse(body).error
@@ -37,12 +49,18 @@ function errorReason(body) {
 }
 
 /**
- * Fetches `path(spelling)` for each spelling of a key, until the list `field` of a response is not
- * empty. Returns that spelling and response, or else the last ones.
+ * Fetches `path(spelling)` for each spelling of a key, until a response has a match. Returns that
+ * spelling and response, or else the last ones.
+ *
+ * @template Page
+ * @param {Key[]} spellings At least one.
+ * @param {(spelling: Key) => string} path
+ * @param {(page: Page) => boolean} hasMatch
+ * @returns {Promise<{ spelling: Key, page: Page }>}
  */
-async function fetchFirstMatch(spellings, path, field) {
-  for (const spelling of spellings) {
-    const page = await fetchJson(path(spelling))
-    if (page[field].length > 0 || spelling === spellings.at(-1)) return { spelling, page }
-  }
+export async function fetchFirstMatch([spelling, ...others], path, hasMatch) {
+  /** @type {Page} */
+  const page = await fetchJson(path(spelling))
+  if (hasMatch(page) || others.length === 0) return { spelling, page }
+  return fetchFirstMatch(others, path, hasMatch)
 }

@@ -1,9 +1,20 @@
 // The banners above every view.
 
+import { activeNodeLink } from './active-link.js'
+import { byId, element, setChildren } from './dom.js'
+import { plural, shortTime } from './format.js'
+import { escapeText } from './text.js'
+
+/** @import { ClusterNode, Problem, Status } from './json.js' */
+
 /** How long the banner of a past split brain stays. */
 const SPLIT_BRAIN_BANNER_S = 900
 
-/** The titles of the status's `problems`, by kind. */
+/**
+ * The titles of the status's `problems`, by kind.
+ *
+ * @type {Record<string, string | undefined>}
+ */
 const PROBLEM_TITLES = {
   no_quorum: 'No quorum',
   no_active_node: 'No active node',
@@ -21,15 +32,21 @@ const PROBLEM_TITLES = {
   certificate: 'Expired certificate',
 }
 
-/** Returns why no locks are being granted, or `null` if the cluster serves. */
-function outage(status) {
+/**
+ * Returns why no locks are being granted, or `null` if the cluster serves.
+ *
+ * @param {Status} status
+ */
+export function outage(status) {
+  /** @param {string} kind */
   const has = (kind) => status.problems.some((problem) => problem.kind === kind)
   if (has('no_quorum')) return 'no quorum'
   if (has('no_active_node')) return 'no active node'
   return null
 }
 
-function showBanners(status) {
+/** @param {Status} status */
+export function showBanners(status) {
   if (status.grants_paused_for === 0) grantPauseEnd = null
 
   const banners = [
@@ -45,18 +62,30 @@ function showBanners(status) {
 }
 
 /** Returns `critical` or `warning` if such a banner is shown, and otherwise `null`. */
-function bannerLevel() {
+export function bannerLevel() {
+  /** @param {string} level */
   const isShown = (level) => byId('banners').querySelector(`.${level}`) !== null
   return ['critical', 'warning'].find(isShown) ?? null
 }
 
+/**
+ * @param {'critical' | 'warning' | 'info'} level
+ * @param {string} title
+ * @param {...(Node | string)} content
+ */
 function createBanner(level, title, ...content) {
   return element('div', `banner ${level}`, element('strong', '', title), ' ', ...content)
 }
 
+/** @param {ClusterNode[]} nodes */
 const addressList = (nodes) => nodes.map((node) => escapeText(node.address)).join(', ')
 
-/** The server decides what is a problem, so even an unknown kind gets a banner. */
+/**
+ * The server decides what is a problem, so even an unknown kind gets a banner.
+ *
+ * @param {Problem} problem
+ * @param {Status} status
+ */
 function problemBanner({ kind, refuses_clients, message }, status) {
   if (kind === 'grants_paused') return grantPauseBanner(status)
 
@@ -69,23 +98,29 @@ function problemBanner({ kind, refuses_clients, message }, status) {
   return createBanner('critical', title, ...markCode(sentence))
 }
 
-/** Returns the nodes of a message that has settings and commands in backticks. */
+/**
+ * Returns the nodes of a message that has settings and commands in backticks.
+ *
+ * @param {string} message
+ */
 function markCode(message) {
   const parts = message.split('`')
   return parts.map((part, index) => (index % 2 === 1 ? element('code', '', part) : part))
 }
 
+/** @param {Status} status */
 function standbyBanner(status) {
   if (status.role === 'active' || outage(status)) return null
   return createBanner(
     'info',
     'This node is not active.',
     'It shows a replica. Rates, contention and current incidents are on the active node, ',
-    adminLink(status.active, status),
+    activeNodeLink(status),
     '.',
   )
 }
 
+/** @param {Status} status */
 function splitBrainBanner(status) {
   const actives = status.nodes.filter((node) => node.up && node.role === 'active')
   if (!status.raft && actives.length > 1) {
@@ -109,9 +144,14 @@ function splitBrainBanner(status) {
   return null
 }
 
-/** When the current pause of grants ends, if there is one. */
+/**
+ * When the current pause of grants ends, if there is one.
+ *
+ * @type {?Date}
+ */
 let grantPauseEnd = null
 
+/** @param {Status} status */
 function grantPauseBanner(status) {
   // Compute the end once, so that the delay of each poll does not change the banner.
   grantPauseEnd ??= new Date(Date.now() + 1000 * status.grants_paused_for)
@@ -122,6 +162,7 @@ function grantPauseBanner(status) {
   )
 }
 
+/** @param {Status} status */
 function relayBanner(status) {
   if (status.relays === 0) return null
   return createBanner(
@@ -132,12 +173,13 @@ function relayBanner(status) {
   )
 }
 
+/** @param {Status} status */
 function unreachableBanner(status) {
   const down = status.nodes.filter((node) => !node.up)
   if (down.length === 0) return null
   const title = `Cannot reach ${addressList(down)}.`
 
-  if (status.raft?.voters > 0) {
+  if (status.raft !== null && status.raft.voters > 0) {
     const voters = plural(status.raft.voters, 'voter')
     const text = `The cluster serves only while a majority of its ${voters} is up.`
     return createBanner('warning', title, text)

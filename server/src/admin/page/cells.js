@@ -1,22 +1,50 @@
 // Describes the cells that show locks, clients and incidents.
 
-function keyCell(row) {
+import { formatCount, formatDuration, plural } from './format.js'
+import { elidedCell, numberCell } from './table.js'
+import {
+  clientName,
+  clientOrigin,
+  clientText,
+  displayKey,
+  displayText,
+  keyQuery,
+  MAX_KEY_LENGTH,
+  MAX_NAME_LENGTH,
+} from './text.js'
+
+/** @import { Client, Incident, Key, Lock, Mode, Waiter } from './json.js' */
+/** @import { Cell } from './table.js' */
+
+/** @param {Key} row */
+export function keyCell(row) {
   const href = `#${keyQuery('key', row)}`
   return elidedCell(displayKey(row), MAX_KEY_LENGTH, { className: 'key', href })
 }
 
-/** Lists elide long names. A key's own view passes `Infinity`, so that they can be copied. */
+/**
+ * Lists elide long names. A key's own view passes `Infinity`, so that they can be copied.
+ *
+ * @param {Client} client
+ * @param {number} [maxLength]
+ */
 function clientCell(client, maxLength = MAX_NAME_LENGTH) {
   const properties = { className: 'client', small: clientOrigin(client) }
   return elidedCell(clientName(client), maxLength, properties)
 }
 
+/**
+ * @param {Mode} row
+ * @param {string[]} [notes]
+ * @returns {Cell}
+ */
 function modeCell(row, notes = []) {
   const permits = row.limit === null ? [] : [`weight ${row.weight}, limit ${row.limit}`]
   const small = [...permits, ...notes].join(', ')
   return { className: 'word', text: row.mode, small: small || undefined }
 }
 
+/** @type {Record<string, string | undefined>} */
 const STATE_NOTES = {
   disconnected: 'lease still runs',
   released: 'kept by min_hold',
@@ -24,7 +52,11 @@ const STATE_NOTES = {
   outranked: 'evicted or lost a conflict',
 }
 
-function lockCells(lock) {
+/**
+ * @param {Lock} lock
+ * @returns {Cell[]}
+ */
+export function lockCells(lock) {
   const notes = []
   if (lock.holder_count > 1) notes.push(plural(lock.holder_count, 'holder'))
   if (lock.state !== 'held') notes.push(lock.state)
@@ -39,7 +71,11 @@ function lockCells(lock) {
   ]
 }
 
-function holderCells(holder) {
+/**
+ * @param {Lock} holder
+ * @returns {Cell[]}
+ */
+export function holderCells(holder) {
   return [
     clientCell(holder, Infinity),
     { className: 'word', text: holder.state, small: STATE_NOTES[holder.state] },
@@ -51,7 +87,11 @@ function holderCells(holder) {
   ]
 }
 
-function waiterCells(waiter) {
+/**
+ * @param {Waiter} waiter
+ * @returns {Cell[]}
+ */
+export function waiterCells(waiter) {
   return [
     clientCell(waiter, Infinity),
     modeCell(waiter),
@@ -60,7 +100,12 @@ function waiterCells(waiter) {
   ]
 }
 
-function incidentCells(incident, maxNameLength) {
+/**
+ * @param {Incident} incident
+ * @param {number} maxNameLength
+ * @returns {Cell[]}
+ */
+export function incidentCells(incident, maxNameLength) {
   const age = formatDuration(Math.max(incident.age, 1))
   const time = new Date(1000 * incident.time).toLocaleString()
   const token = incident.token === null ? undefined : `token ${incident.token}`

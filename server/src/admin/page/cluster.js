@@ -1,14 +1,25 @@
-// The overview's table of nodes, and links to their pages.
+// The overview's table of nodes.
 
-function showCluster(status) {
+import { outage } from './banners.js'
+import { byId, setText } from './dom.js'
+import { plural } from './format.js'
+import { numberCell, updateTable } from './table.js'
+import { escapeText } from './text.js'
+
+/** @import { ClusterNode, Status } from './json.js' */
+/** @import { Cell } from './table.js' */
+
+/** @param {Status} status */
+export function showCluster(status) {
   const mode = status.raft ? `Raft mode, ${plural(status.raft.voters, 'voter')}` : 'Priority mode'
   setText(byId('cluster-hint'), `${mode}: ${clusterSummary(status)}`)
 
   const nodes = status.nodes.length > 0 ? status.nodes : [singleNode(status)]
   const rows = nodes.map((node) => nodeCells(node, status))
-  updateTable(byId('nodes'), rows, '')
+  updateTable('nodes', rows, '')
 }
 
+/** @param {Status} status */
 function clusterSummary(status) {
   if (status.not_ready_reason !== null) return status.not_ready_reason
   if (status.nodes.length === 0) return 'Single node.'
@@ -23,7 +34,12 @@ function clusterSummary(status) {
   return `${escapeText(status.active)} is active.`
 }
 
-/** Describes a server without peers, whose status lists no nodes. */
+/**
+ * Describes a server without peers, whose status lists no nodes.
+ *
+ * @param {Status} status
+ * @returns {ClusterNode}
+ */
 function singleNode(status) {
   return {
     address: status.node,
@@ -37,6 +53,11 @@ function singleNode(status) {
   }
 }
 
+/**
+ * @param {ClusterNode} node
+ * @param {Status} status
+ * @returns {Cell[]}
+ */
 function nodeCells(node, status) {
   const role = node.up ? node.role : 'down'
   return [
@@ -49,30 +70,13 @@ function nodeCells(node, status) {
   ]
 }
 
+/**
+ * @param {ClusterNode} node
+ * @param {Status} status
+ */
 function replicationState(node, status) {
   if (!node.up) return '–'
   if (node.role === 'active') return 'source'
   if (outage(status)) return '–'
   return node.synced ? 'synced' : 'syncing'
-}
-
-/**
- * Returns a link to the admin page of another node, or its address if that makes no URL.
- *
- * Nodes do not know each other's admin addresses. Assume that on every node the admin port is at
- * the same distance from the client port, as is usual on separate hosts and on a shared one.
- */
-function adminLink(address, status) {
-  try {
-    const url = new URL(`${location.protocol}//${address}${location.pathname}${location.hash}`)
-    const offset = portOf(address) - portOf(status.node)
-    url.port = location.port === '' ? '' : Number(location.port) + offset
-    return link(url.href, '', escapeText(address))
-  } catch {
-    return escapeText(address)
-  }
-}
-
-function portOf(address) {
-  return Number(address.slice(address.lastIndexOf(':') + 1))
 }

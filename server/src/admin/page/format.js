@@ -5,20 +5,23 @@ const compactNumber = new Intl.NumberFormat('en', {
   notation: 'compact',
   maximumSignificantDigits: 4,
 })
-const shortTime = new Intl.DateTimeFormat(undefined, { timeStyle: 'short' })
+export const shortTime = new Intl.DateTimeFormat(undefined, { timeStyle: 'short' })
 
-function formatCount(value) {
+/** @param {number} value */
+export function formatCount(value) {
   return value < 100_000 ? fullNumber.format(value) : compactNumber.format(value)
 }
 
-function formatRate(value) {
+/** @param {number} value */
+export function formatRate(value) {
   if (value >= 100) return formatCount(value)
   if (value >= 10) return value.toFixed(1)
   if (value > 0) return value.toFixed(2)
   return '0'
 }
 
-function formatDuration(seconds) {
+/** @param {?number} seconds */
+export function formatDuration(seconds) {
   if (seconds === null) return '–'
   if (seconds < 0.001) return `${Math.round(seconds * 1e6)} µs`
   if (seconds < 1) return `${Number((seconds * 1e3).toPrecision(3))} ms`
@@ -33,7 +36,8 @@ function formatDuration(seconds) {
   return `${minutes} min ${Math.floor(seconds % 60)} s`
 }
 
-function formatBytes(bytes) {
+/** @param {number} bytes */
+export function formatBytes(bytes) {
   const units = ['B', 'KiB', 'MiB', 'GiB', 'TiB']
   const power = Math.max(
     units.findLastIndex((_, index) => bytes >= 1024 ** index),
@@ -43,6 +47,11 @@ function formatBytes(bytes) {
   return `${Number(value.toFixed(value < 100 ? 1 : 0))} ${units[power]}`
 }
 
-function plural(value, one, many = `${one}s`) {
+/**
+ * @param {number} value
+ * @param {string} one
+ * @param {string} [many]
+ */
+export function plural(value, one, many = `${one}s`) {
   return `${formatCount(value)} ${value === 1 ? one : many}`
 }

@@ -1,14 +1,29 @@
-// The header: the node's role, and whether the page is current.
+// The header: the node's role, address and version.
 
-/** Sums up the banners in a few words. Returns `null` if none of them reports a problem. */
-function trouble(status) {
+import { bannerLevel, outage } from './banners.js'
+import { byId, setText } from './dom.js'
+import { formatDuration } from './format.js'
+import { escapeText } from './text.js'
+
+/** @import { Status } from './json.js' */
+
+/**
+ * Sums up the banners in a few words. Returns `null` if none of them reports a problem.
+ *
+ * @param {Status} status
+ */
+export function trouble(status) {
   if (outage(status)) return outage(status)
   if (status.problems.some((problem) => problem.refuses_clients)) return 'refusing clients'
   return bannerLevel() === null ? null : 'needs attention'
 }
 
-/** Takes its colour from the banners, so they must be shown first. */
-function showHeader(status) {
+/**
+ * Takes its colour from the banners, so they must be shown first.
+ *
+ * @param {Status} status
+ */
+export function showHeader(status) {
   const role = byId('role')
   role.hidden = false
   role.className = `pill ${bannerLevel() ?? status.role}`
@@ -19,15 +34,4 @@ function showHeader(status) {
   setText(byId('uptime'), `up ${formatDuration(status.uptime)}`)
   setText(byId('version'), `fairlock ${status.version}`)
   document.title = `${trouble(status) ?? status.role} · ${escapeText(status.node)} · fairlock`
-}
-
-function showIndicator(status) {
-  if (trouble(status)) setIndicator(bannerLevel(), trouble(status))
-  else if (isSnapshot(view.search)) setIndicator('', 'snapshot')
-  else setIndicator('on', 'live')
-}
-
-function setIndicator(className, text) {
-  byId('live').className = className
-  setText(byId('live'), text)
 }

@@ -1,28 +1,46 @@
 // The table of incidents below every view.
 
-function incidentHint() {
+import { fetchFirstMatch } from './api.js'
+import { incidentCells } from './cells.js'
+import { updatePager } from './pager.js'
+import { view } from './state.js'
+import { updateTable } from './table.js'
+import { keyQuery, MAX_NAME_LENGTH } from './text.js'
+
+/** @import { IncidentPage, Key } from './json.js' */
+/** @import { TurnPage, View } from './state.js' */
+
+export function incidentHint() {
   if (view.openedKey) return 'of this key, on this node'
   if (view.prefix) return 'of these keys, on this node'
   return 'on this node'
 }
 
-async function refreshIncidents(requestedView) {
+/**
+ * @param {View} requestedView
+ * @param {TurnPage} turnPage
+ */
+export async function refreshIncidents(requestedView, turnPage) {
   const { openedKey, search, incidentKind, incidentsBefore } = requestedView
   const filter = `kind=${incidentKind}&before=${incidentsBefore ?? ''}`
   const scope = openedKey ? 'key' : 'prefix'
   const spellings = search?.spellings ?? [openedKey ?? { key: '' }]
 
+  /** @param {Key} spelling */
   const path = (spelling) => `incidents.json?limit=20&${filter}&${keyQuery(scope, spelling)}`
-  const { page } = await fetchFirstMatch(spellings, path, 'incidents')
+  /** @param {IncidentPage} page */
+  const hasMatch = (page) => page.incidents.length > 0
+  const { page } = await fetchFirstMatch(spellings, path, hasMatch)
   if (requestedView !== view) return
 
   const maxNameLength = openedKey ? Infinity : MAX_NAME_LENGTH
   const rows = page.incidents.map((incident) => incidentCells(incident, maxNameLength))
-  updateTable(byId('incidents'), rows, 'No incidents.')
-  updatePager(byId('incident-page'), {
-    cursor: 'incidentsBefore',
+  updateTable('incidents', rows, 'No incidents.')
+  updatePager('incident-page', {
+    current: incidentsBefore,
     next: page.next,
     nextLabel: 'Older',
     firstLabel: 'Latest',
+    turnTo: (cursor) => turnPage({ incidentsBefore: cursor }),
   })
 }

@@ -1,28 +1,48 @@
 // The holders and the queue of one key.
 
-async function refreshKey(requestedView) {
+import { fetchJson } from './api.js'
+import { holderCells, waiterCells } from './cells.js'
+import { byId, setText } from './dom.js'
+import { plural } from './format.js'
+import { updatePager } from './pager.js'
+import { view } from './state.js'
+import { updateTable } from './table.js'
+import { keyQuery } from './text.js'
+
+/** @import { HolderPage, Queue } from './json.js' */
+/** @import { TurnPage, View } from './state.js' */
+
+/**
+ * @param {View} requestedView
+ * @param {TurnPage} turnPage
+ */
+export async function refreshKey(requestedView, turnPage) {
   const { openedKey, holdersAfter } = requestedView
   if (openedKey === null) return
 
   const query = keyQuery('key', openedKey)
+  /** @type {Queue} */
   const queue = await fetchJson(`waiters.json?limit=50&${query}`)
+  /** @type {HolderPage} */
   const page = await fetchJson(`holders.json?limit=50&after=${holdersAfter ?? ''}&${query}`)
   if (requestedView !== view) return
 
   setText(byId('holder-count'), page.count === 0 ? '' : plural(page.count, 'holder'))
   const emptyText = page.count === 0 ? 'No holders.' : 'No more holders.'
-  updateTable(byId('holders'), page.holders.map(holderCells), emptyText)
-  updatePager(byId('holder-page'), {
-    cursor: 'holdersAfter',
+  updateTable('holders', page.holders.map(holderCells), emptyText)
+  updatePager('holder-page', {
+    current: holdersAfter,
     next: page.next,
     nextLabel: 'Next page',
     firstLabel: 'First page',
+    turnTo: (cursor) => turnPage({ holdersAfter: cursor }),
   })
 
   setText(byId('queue-count'), queueSummary(queue))
-  updateTable(byId('waiters'), queue.waiters.map(waiterCells), 'No waiters.')
+  updateTable('waiters', queue.waiters.map(waiterCells), 'No waiters.')
 }
 
+/** @param {Queue} queue */
 function queueSummary({ count, waiters }) {
   if (count === 0) return ''
   const total = plural(count, 'request')

@@ -1,10 +1,29 @@
 // Starts the page, and polls the node.
 
-/** The status that the page shows, and the time of the last complete update. */
-let shownStatus = null
-let lastUpdated = null
+import { fetchJson, POLL_MS } from './api.js'
+import { showBanners } from './banners.js'
+import { showCluster } from './cluster.js'
+import { byId } from './dom.js'
+import { showHeader } from './header.js'
+import { showError, showLive, showPaused } from './indicator.js'
+import { addSample, loadSamples, saveSamples } from './samples.js'
+import { setShownStatus } from './state.js'
+import { showTiles } from './tiles.js'
+import { showTopKeys } from './top-keys.js'
+import { refreshUsers } from './users.js'
+import {
+  filterIncidents,
+  navigate,
+  refreshView,
+  reloadView,
+  saveScrollPosition,
+  submitSearch,
+} from './views.js'
 
-let pollTimer = null
+/** @import { Status } from './json.js' */
+
+/** @type {number | undefined} */
+let pollTimer
 let isPolling = false
 
 /** Updates the page and schedules the next poll. Polling pauses while the page is hidden. */
@@ -14,15 +33,15 @@ async function poll() {
 
   isPolling = true
   try {
+    /** @type {Status} */
     const status = await fetchJson('status.json')
     showStatus(status)
-    shownStatus = status
+    setShownStatus(status)
 
     await Promise.all([refreshView(), refreshUsers(status)])
-    lastUpdated = new Date()
     showLive(status)
   } catch (error) {
-    showError(error)
+    showError(/** @type {Error} */ (error))
   } finally {
     isPolling = false
   }
@@ -30,57 +49,30 @@ async function poll() {
   pollTimer = setTimeout(poll, POLL_MS)
 }
 
+/** @param {Status} status */
 function showStatus(status) {
   addSample(status)
 
   showBanners(status)
   showHeader(status)
-  for (const tile of TILES) showTile(tile, status)
+  showTiles(status)
   showCluster(status)
   showTopKeys(status)
-}
-
-function showLive(status) {
-  byId('error').hidden = true
-  byId('main').classList.remove('stale')
-  showIndicator(status)
-}
-
-function showError(error) {
-  const isUnreachable = error instanceof NetworkError
-  const label = isUnreachable ? 'unreachable' : 'error'
-  const summary = isUnreachable ? 'The node cannot be reached' : 'The page could not be updated'
-  const when = lastUpdated === null ? '' : ` Last updated at ${lastUpdated.toLocaleTimeString()}.`
-
-  byId('error').hidden = false
-  setText(byId('error'), `${summary} (${error.message}).${when} Retrying…`)
-  byId('main').classList.add('stale')
-  setIndicator('critical', label)
-
-  // The role may have changed since the last update.
-  byId('role').className = 'pill unknown'
-  if (shownStatus !== null) {
-    setText(byId('role'), `was ${shownStatus.role}`)
-    document.title = `${label} · ${escapeText(shownStatus.node)} · fairlock`
-  }
 }
 
 // The views restore their own positions, once their tables are filled.
 history.scrollRestoration = 'manual'
 
 loadSamples()
-for (const tile of TILES) tile.elements = createTile(tile.name)
 
 addEventListener('pagehide', saveSamples)
 addEventListener('hashchange', navigate)
 addEventListener('scroll', saveScrollPosition)
 byId('search').addEventListener('submit', submitSearch)
 byId('refresh').addEventListener('click', reloadView)
-byId('kind').addEventListener('change', ({ target }) => {
-  turnPage({ incidentKind: target.value, incidentsBefore: null })
-})
+byId('kind').addEventListener('change', filterIncidents)
 document.addEventListener('visibilitychange', () => {
-  if (document.hidden) setIndicator('', 'paused')
+  if (document.hidden) showPaused()
   else poll()
 })
 

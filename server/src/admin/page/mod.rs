@@ -1,36 +1,51 @@
-//! The admin page, which is served as one document. Its script polls the node's JSON endpoints, and
-//! updates the elements of `index.html`.
+//! The admin page: a document with its style, and the JavaScript modules that it loads. They poll
+//! the node's JSON endpoints, and update the elements of `index.html`.
 
 const MARKUP: &str = include_str!("index.html");
 const STYLE: &str = include_str!("style.css");
 
-/// The files share one scope. `main.js` starts the page, so it comes last.
-const SCRIPT: &str = concat!(
-    "'use strict'\n",
-    include_str!("dom.js"),
-    include_str!("text.js"),
-    include_str!("format.js"),
-    include_str!("api.js"),
-    include_str!("table.js"),
-    include_str!("cells.js"),
-    include_str!("samples.js"),
-    include_str!("tiles.js"),
-    include_str!("banners.js"),
-    include_str!("header.js"),
-    include_str!("top-keys.js"),
-    include_str!("cluster.js"),
-    include_str!("users.js"),
-    include_str!("search.js"),
-    include_str!("key.js"),
-    include_str!("incidents.js"),
-    include_str!("views.js"),
-    include_str!("main.js"),
-);
+/// Pairs each file name with the file's contents.
+macro_rules! embed {
+    ($($name:literal),* $(,)?) => {
+        &[$(($name, include_str!($name))),*]
+    };
+}
 
-/// Returns the document. `nonce` allows its style and script under the Content Security Policy.
+/// `main.js` starts the page, and imports the others.
+const MODULES: &[(&str, &str)] = embed![
+    "active-link.js",
+    "api.js",
+    "banners.js",
+    "cells.js",
+    "cluster.js",
+    "dom.js",
+    "format.js",
+    "header.js",
+    "incidents.js",
+    "indicator.js",
+    "key.js",
+    "main.js",
+    "pager.js",
+    "samples.js",
+    "search.js",
+    "state.js",
+    "table.js",
+    "text.js",
+    "tiles.js",
+    "top-keys.js",
+    "users.js",
+    "views.js",
+];
+
+/// Returns the document. `nonce` allows its style and modules under the Content Security Policy.
 pub(super) fn render(nonce: &str) -> String {
     MARKUP
         .replace("{{nonce}}", nonce)
         .replace("/* style.css */", STYLE)
-        .replace("/* script */", SCRIPT)
+}
+
+/// Returns the source of the module with this file name.
+pub(super) fn module(name: &str) -> Option<&'static str> {
+    let (_, source) = MODULES.iter().find(|(known, _)| *known == name)?;
+    Some(source)
 }

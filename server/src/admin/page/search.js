@@ -1,51 +1,88 @@
 // The search for held keys.
 
+import { fetchFirstMatch, fetchJson } from './api.js'
+import { keyCell, lockCells } from './cells.js'
+import { byId, setChildren, setText, typedById } from './dom.js'
+import { plural } from './format.js'
+import { shownStatus, view } from './state.js'
+import { cellContent, updateTable } from './table.js'
+import { displayKey, keyQuery, keySpellings } from './text.js'
+
+/** @import { HolderPage, Key, Lock, LockPage } from './json.js' */
+/** @import { View } from './state.js' */
+
 const LOCKS_PER_PAGE = 200
 /** A search can scan the whole table, so it refreshes only if that has at most this many keys. */
 const MAX_KEYS_TO_REFRESH = 10_000
 
 const keyCollator = new Intl.Collator('en', { numeric: true })
+const moreButton = typedById('more', HTMLButtonElement)
 
 /**
  * @typedef {object} SearchResult
- * @property {object} prefix The spelling of the search text that was used.
- * @property {object[]} exact The locks whose whole key is a spelling of the search text.
- * @property {object[]} locks The locks that start with `prefix`.
+ * @property {Key} prefix The spelling of the search text that was used.
+ * @property {Lock[]} exact The locks whose whole key is a spelling of the search text.
+ * @property {Lock[]} locks The locks that start with `prefix`.
  * @property {boolean} isSample Whether the first page did not hold all of them.
- * @property {?object} next The cursor for the next page.
+ * @property {?Key} next The cursor for the next page.
  * @property {Date} time When the first page was read.
  */
 
-function createSearch(text) {
+/**
+ * @typedef {object} Search
+ * @property {Key[]} spellings The keys that the search text may stand for.
+ * @property {?SearchResult} result
+ * @property {?Error} error
+ * @property {boolean} isRunning
+ */
+
+/**
+ * @param {string} text
+ * @returns {Search}
+ */
+export function createSearch(text) {
   return { spellings: keySpellings(text), result: null, error: null, isRunning: false }
 }
 
-/** Returns whether a search has results that are not refreshed. */
-function isSnapshot(search) {
+/**
+ * Returns whether a search has results that are not refreshed.
+ *
+ * @param {?Search} search
+ */
+export function isSnapshot(search) {
   if (!search?.result) return false
-  return search.result.isSample || shownStatus?.keys > MAX_KEYS_TO_REFRESH
+  return search.result.isSample || (shownStatus?.keys ?? 0) > MAX_KEYS_TO_REFRESH
 }
 
-/** Runs a new search, or repeats one whose results are no snapshot. */
-async function refreshSearch({ search }) {
+/**
+ * Runs a new search, or repeats one whose results are no snapshot.
+ *
+ * @param {View} view
+ */
+export async function refreshSearch({ search }) {
   if (search === null || search.isRunning || search.error !== null) return
 
   if (isSnapshot(search)) showSearchSummary(search)
   else await runSearch(search, () => findLocks(search.spellings))
 }
 
-/** Replaces the result of `search` with that of `find`. */
+/**
+ * Replaces the result of `search` with that of `find`.
+ *
+ * @param {Search} search
+ * @param {() => Promise<SearchResult>} find
+ */
 async function runSearch(search, find) {
   const isRefresh = search.result !== null && !isSnapshot(search)
   search.isRunning = true
-  byId('more').disabled = true
+  moreButton.disabled = true
 
   try {
     search.result = await find()
   } catch (error) {
     // The next poll retries a refresh. Other searches may be too expensive for that.
     if (isRefresh) throw error
-    search.error = error
+    search.error = /** @type {Error} */ (error)
   } finally {
     search.isRunning = false
   }
@@ -53,9 +90,16 @@ async function runSearch(search, find) {
   if (search === view.search) showSearch(search)
 }
 
+/**
+ * @param {Key[]} spellings
+ * @returns {Promise<SearchResult>}
+ */
 async function findLocks(spellings) {
+  /** @param {Key} prefix */
   const path = (prefix) => `locks.json?limit=${LOCKS_PER_PAGE}&${keyQuery('prefix', prefix)}`
-  const { spelling, page } = await fetchFirstMatch(spellings, path, 'locks')
+  /** @param {LockPage} page */
+  const hasMatch = (page) => page.locks.length > 0
+  const { spelling, page } = await fetchFirstMatch(spellings, path, hasMatch)
 
   // The server lists keys in an arbitrary order. A sorted sample would seem to have no gaps.
   const isSample = page.next !== null
@@ -67,23 +111,36 @@ async function findLocks(spellings) {
   return { prefix: spelling, exact, locks: page.locks, isSample, next: page.next, time: new Date() }
 }
 
+/** @param {Key[]} spellings */
 async function findExactLocks(spellings) {
   const locks = []
   for (const spelling of spellings.filter(({ key }) => key !== '')) {
+    /** @type {HolderPage} */
     const page = await fetchJson(`holders.json?limit=1&${keyQuery('key', spelling)}`)
     locks.push(...page.holders)
   }
   return locks
 }
 
-async function findMoreLocks(result) {
-  const query = `${keyQuery('prefix', result.prefix)}&${keyQuery('after', result.next)}`
+/**
+ * @param {SearchResult} result
+ * @param {Key} after
+ * @returns {Promise<SearchResult>}
+ */
+async function findMoreLocks(result, after) {
+  const query = `${keyQuery('prefix', result.prefix)}&${keyQuery('after', after)}`
+  /** @type {LockPage} */
   const page = await fetchJson(`locks.json?limit=${LOCKS_PER_PAGE}&${query}`)
   return { ...result, locks: [...result.locks, ...page.locks], next: page.next }
 }
 
-/** Returns the exact matches and then the others, with each key once. */
+/**
+ * Returns the exact matches and then the others, with each key once.
+ *
+ * @param {SearchResult} result
+ */
 function listedLocks({ exact, locks }) {
+  /** @param {Lock} lock */
   const identify = (lock) => keyQuery('key', lock)
   // A key keeps its first position in a map, but has its last value. The list's row is preferred,
   // because it skips a holder that has lost a conflict.
@@ -91,20 +148,25 @@ function listedLocks({ exact, locks }) {
   return [...byKey.values()]
 }
 
-function showSearch(search) {
+/** @param {Search} search */
+export function showSearch(search) {
   const { result, error } = search
   if (result !== null) {
-    updateTable(byId('locks'), listedLocks(result).map(lockCells), 'No matching key is held.')
+    updateTable('locks', listedLocks(result).map(lockCells), 'No matching key is held.')
   } else {
-    updateTable(byId('locks'), [], error === null ? 'Loading…' : 'No results.')
+    updateTable('locks', [], error === null ? 'Loading…' : 'No results.')
   }
 
-  byId('more').hidden = !result?.next || error !== null
-  byId('more').disabled = search.isRunning
-  byId('more').onclick = () => runSearch(search, () => findMoreLocks(result))
+  moreButton.hidden = !result?.next || error !== null
+  moreButton.disabled = search.isRunning
+  if (result?.next) {
+    const after = result.next
+    moreButton.onclick = () => runSearch(search, () => findMoreLocks(result, after))
+  }
   showSearchSummary(search)
 }
 
+/** @param {Search} search */
 function showSearchSummary(search) {
   const { result, error } = search
   byId('snapshot').hidden = !isSnapshot(search)
@@ -122,6 +184,7 @@ function showSearchSummary(search) {
   }
 }
 
+/** @param {SearchResult} result */
 function describeResult(result) {
   const count = plural(listedLocks(result).length, 'lock')
   if (!result.isSample) return count

@@ -1,5 +1,10 @@
 // Renders tables from descriptions of their cells.
 
+import { element, link, typedById } from './dom.js'
+import { elide, markEscapes } from './text.js'
+
+/** @import { DisplayText } from './text.js' */
+
 /**
  * @typedef {object} Cell
  * @property {string} text
@@ -12,8 +17,15 @@
  * @property {number} [barPercent] The width of a bar in the cell.
  */
 
-/** Shows `rows`, which are arrays of cells. Works in place to preserve the selection and focus. */
-function updateTable(body, rows, emptyText) {
+/**
+ * Shows `rows` in the table body `id`. Works in place to preserve the selection and focus.
+ *
+ * @param {string} id
+ * @param {Cell[][]} rows
+ * @param {string} emptyText
+ */
+export function updateTable(id, rows, emptyText) {
+  const body = typedById(id, HTMLTableSectionElement)
   if (rows.length === 0) {
     if (body.dataset.empty !== emptyText) {
       body.replaceChildren(element('tr', '', element('td', 'empty', emptyText)))
@@ -26,9 +38,10 @@ function updateTable(body, rows, emptyText) {
     body.replaceChildren()
     delete body.dataset.empty
   }
-  while (body.rows.length > rows.length) body.lastChild.remove()
+  while (body.rows.length > rows.length) body.deleteRow(-1)
 
-  const headers = [...body.parentElement.querySelectorAll('th')].map((head) => head.textContent)
+  const table = /** @type {HTMLTableElement} */ (body.parentElement)
+  const headers = [...table.querySelectorAll('th')].map((head) => head.textContent)
   for (const [index, cells] of rows.entries()) {
     const row = body.rows[index] ?? body.appendChild(element('tr'))
     for (const [column, cell] of cells.entries()) {
@@ -38,6 +51,11 @@ function updateTable(body, rows, emptyText) {
   }
 }
 
+/**
+ * @param {HTMLTableCellElement} target
+ * @param {Cell} cell
+ * @param {string} header
+ */
 function updateCell(target, cell, header) {
   const { className = '', tooltip = '', barPercent } = cell
   if (header) target.dataset.name = header
@@ -52,10 +70,12 @@ function updateCell(target, cell, header) {
   target.replaceChildren(cellContent(cell))
 }
 
-function cellContent(cell) {
+/** @param {Cell} cell */
+export function cellContent(cell) {
   // On a narrow screen, the style hides a cell only if it has no content at all.
   if (cell.text === '' && cell.small === undefined) return ''
 
+  /** @type {HTMLElement} */
   let content = element('span', cell.pill, ...markEscapes(cell))
   if (cell.href) content = link(cell.href, 'key', ...content.childNodes)
 
@@ -63,12 +83,23 @@ function cellContent(cell) {
   return element('div', '', content, element('div', 'small', cell.small))
 }
 
-/** Returns a cell for a `DisplayText`, whose tooltip has the whole text if that is elided. */
-function elidedCell({ text, isEncoded }, maxLength, properties) {
+/**
+ * Returns a cell whose tooltip has the whole text if that is elided.
+ *
+ * @param {DisplayText} text
+ * @param {number} maxLength
+ * @param {Partial<Cell>} properties
+ * @returns {Cell}
+ */
+export function elidedCell({ text, isEncoded }, maxLength, properties) {
   const shown = elide(text, maxLength)
   return { ...properties, text: shown, isEncoded, tooltip: shown === text ? '' : text }
 }
 
-function numberCell(text) {
+/**
+ * @param {string} text
+ * @returns {Cell}
+ */
+export function numberCell(text) {
   return { className: 'number', text }
 }

@@ -1,9 +1,13 @@
 // Displays keys, names and values as `fairlock inspect` does, and reads copies of them back.
 
+import { element } from './dom.js'
+
+/** @import { Client, Key } from './json.js' */
+
 /** The number of characters above which a list elides a key. */
-const MAX_KEY_LENGTH = 100
+export const MAX_KEY_LENGTH = 100
 /** The number of characters above which a list elides a client's name. */
-const MAX_NAME_LENGTH = 60
+export const MAX_NAME_LENGTH = 60
 /** The number of characters that an elided text keeps at its end. */
 const ELIDED_TAIL_LENGTH = 20
 
@@ -22,14 +26,21 @@ const ESCAPES = /((?:%[0-9a-f]{2})+)/i
  * @property {boolean} isEncoded Whether `text` is percent-encoded.
  */
 
-/** Returns printable text unchanged, and percent-encodes anything else, as a `DisplayText`. */
-function displayText(text) {
+/**
+ * Returns printable text unchanged, and percent-encodes anything else.
+ *
+ * @param {string} text
+ * @returns {DisplayText}
+ */
+export function displayText(text) {
   const isEncoded = UNPRINTABLE.test(text) && UNPRINTABLE.test(text.replace(EMOJI, ''))
   return { text: isEncoded ? percentEncode(text) : text, isEncoded }
 }
 
-const escapeText = (text) => displayText(text).text
+/** @param {string} text */
+export const escapeText = (text) => displayText(text).text
 
+/** @param {string} text */
 function percentEncode(text) {
   return text.replace(EMOJI_OR_ENCODED, (match, emoji) => emoji ?? encodeURIComponent(match))
 }
@@ -37,7 +48,11 @@ function percentEncode(text) {
 /** Matches the hexadecimal form of what may be one UTF-8 character, or else of one byte. */
 const HEX_CHARACTER = /[cd].[89ab].|e.(?:[89ab].){2}|f.(?:[89ab].){3}|../gi
 
-/** Percent-encodes bytes that are given in hexadecimal, except for their printable characters. */
+/**
+ * Percent-encodes bytes that are given in hexadecimal, except for their printable characters.
+ *
+ * @param {string} hex
+ */
 function percentEncodeHex(hex) {
   return hex.replace(HEX_CHARACTER, (character) => {
     const encoded = character.toUpperCase().replace(/../g, '%$&')
@@ -49,8 +64,13 @@ function percentEncodeHex(hex) {
   })
 }
 
-/** Returns the bytes that percent-encoded text stands for, in hexadecimal. */
+/**
+ * Returns the bytes that percent-encoded text stands for, in hexadecimal.
+ *
+ * @param {string} text
+ */
 function percentDecodeToHex(text) {
+  /** @param {number} byte */
   const toHex = (byte) => byte.toString(16).padStart(2, '0')
   const parts = text.split(ESCAPES).map((part) => {
     if (ESCAPES.test(part)) return part.replaceAll('%', '')
@@ -59,14 +79,23 @@ function percentDecodeToHex(text) {
   return parts.join('')
 }
 
-/** Returns the nodes of a `DisplayText`. Escapes are marked, unlike text that looks like them. */
-function markEscapes({ text, isEncoded }) {
+/**
+ * Returns the nodes of a text. Escapes are marked, unlike text that looks like them.
+ *
+ * @param {{ text: string, isEncoded?: boolean }} text
+ */
+export function markEscapes({ text, isEncoded }) {
   if (!isEncoded) return [text]
   return text.split(ESCAPES).map((part) => (ESCAPES.test(part) ? element('mark', '', part) : part))
 }
 
-/** Elides the middle, because keys usually differ at the end. */
-function elide(text, maxLength) {
+/**
+ * Elides the middle, because keys usually differ at the end.
+ *
+ * @param {string} text
+ * @param {number} maxLength
+ */
+export function elide(text, maxLength) {
   const chars = [...text]
   if (chars.length <= maxLength) return text
 
@@ -75,27 +104,40 @@ function elide(text, maxLength) {
   return `${head}…${tail}`
 }
 
-// A key that is not valid UTF-8 is `null`, and its bytes are in `key_hex`.
-const displayKey = (row) =>
+/** @param {Key} row */
+export const displayKey = (row) =>
   row.key === null ? { text: percentEncodeHex(row.key_hex), isEncoded: true } : displayText(row.key)
-const keyQuery = (name, row) =>
+
+/**
+ * @param {string} name
+ * @param {Key} row
+ */
+export const keyQuery = (name, row) =>
   row.key === null ? `${name}_hex=${row.key_hex}` : `${name}=${encodeURIComponent(row.key)}`
 
 /**
  * Returns the keys that a user may mean by `text`, with the literal one first. A pasted key can
  * have spaces around it, the quotes that `fairlock inspect` adds for the shell, or escapes.
+ *
+ * @param {string} text
  */
-function keySpellings(text) {
+export function keySpellings(text) {
   const trimmed = text.trim()
   const quoted = /^'(.+)'$/.exec(trimmed)
   const unquoted = quoted ? quoted[1].replaceAll("'\\''", "'") : trimmed
 
+  /** @type {Key[]} */
   const spellings = [...new Set([text, trimmed, unquoted])].map((key) => ({ key }))
   if (ESCAPES.test(trimmed)) spellings.push({ key: null, key_hex: percentDecodeToHex(trimmed) })
   return spellings
 }
 
-const clientName = (client) => displayText(client.name ?? 'unnamed')
-const clientOrigin = (client) =>
+/** @param {Client} client */
+export const clientName = (client) => displayText(client.name ?? 'unnamed')
+
+/** @param {Client} client */
+export const clientOrigin = (client) =>
   client.user ? `user ${escapeText(client.user)}, ${client.address}` : client.address
-const clientText = (client) => `${clientName(client).text} (${clientOrigin(client)})`
+
+/** @param {Client} client */
+export const clientText = (client) => `${clientName(client).text} (${clientOrigin(client)})`

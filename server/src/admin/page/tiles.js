@@ -1,23 +1,43 @@
 // The overview's figures and their charts.
 
+import { byId, element, setText } from './dom.js'
+import { formatBytes, formatCount, formatDuration, formatRate, plural } from './format.js'
+import { averageRate, POINTS, rates, samples, waitQuantile } from './samples.js'
+
+/** @import { Status } from './json.js' */
+/** @import { Counter } from './samples.js' */
+
+/** @type {Counter} */
 const grants = (status) => status.totals.granted
+/** @type {Counter} */
 const waiterGrants = (status) => status.totals.waiter_grants
+/** @type {Counter} */
 const expirations = (status) => status.totals.expired
+/** @type {Counter} */
 const failedWaits = (status) =>
   Object.values(status.totals.failed_waits).reduce((sum, value) => sum + value, 0)
 
 /**
- * Each tile shows a formatted `value`, a `note` below it, and a chart of its `series`. Only the
- * active node counts the events of the tiles that are `activeOnly`.
+ * @typedef {object} Tile
+ * @property {string} name
+ * @property {boolean} [activeOnly] Whether only the active node counts its events.
+ * @property {(status: Status) => ?number} value
+ * @property {(value: number) => string} format
+ * @property {() => number[]} series The values of its chart.
+ * @property {(status: Status) => string} note The text below the value.
  */
+
+/** @typedef {ReturnType<typeof createTile>} TileElements */
+
+/** @type {Tile[]} */
 const TILES = [
   {
     name: 'Grants/s',
     activeOnly: true,
-    value: () => last(rates(grants)),
+    value: () => rates(grants).at(-1) ?? null,
     format: formatRate,
     series: () => rates(grants),
-    note: () => `${formatRate(averageRate(waiterGrants))}/s to waiters`,
+    note: (status) => `${formatRate(averageRate(waiterGrants, status))}/s to waiters`,
   },
   {
     name: 'Keys held',
@@ -50,7 +70,7 @@ const TILES = [
   {
     name: 'Failed waits/s',
     activeOnly: true,
-    value: () => averageRate(failedWaits),
+    value: (status) => averageRate(failedWaits, status),
     format: formatRate,
     series: () => rates(failedWaits),
     note: (status) => `${formatCount(failedWaits(status))} total`,
@@ -58,7 +78,7 @@ const TILES = [
   {
     name: 'Expirations/s',
     activeOnly: true,
-    value: () => averageRate(expirations),
+    value: (status) => averageRate(expirations, status),
     format: formatRate,
     series: () => rates(expirations),
     note: (status) => `${formatCount(expirations(status))} total`,
@@ -67,7 +87,7 @@ const TILES = [
     name: 'Memory',
     value: (status) => status.memory_used,
     format: formatBytes,
-    series: () => samples.map((sample) => sample.memory_used ?? 0),
+    series: () => samples.map((sample) => sample.memory_used),
     note: (status) => {
       const percent = Math.floor((100 * status.memory_used) / status.max_memory)
       return `${percent}% of ${formatBytes(status.max_memory)}`
@@ -82,7 +102,18 @@ const CHART_BASELINE = 30.5
 /** The height of the largest value above the baseline. */
 const CHART_RANGE = 28
 
-/** Adds a tile to the page, and returns the elements that `showTile` updates. */
+const tiles = TILES.map((tile) => ({ tile, elements: createTile(tile.name) }))
+
+/** @param {Status} status */
+export function showTiles(status) {
+  for (const { tile, elements } of tiles) showTile(tile, elements, status)
+}
+
+/**
+ * Adds a tile to the page, and returns the elements that `showTile` updates.
+ *
+ * @param {string} name
+ */
 function createTile(name) {
   const chart = document.createElementNS(SVG_NAMESPACE, 'svg')
   chart.setAttribute('viewBox', `0 0 ${POINTS - 1} ${CHART_HEIGHT}`)
@@ -99,27 +130,38 @@ function createTile(name) {
   return { value, note, area, line }
 }
 
+/** @param {string} className */
 function createPath(className) {
   const path = document.createElementNS(SVG_NAMESPACE, 'path')
   path.setAttribute('class', className)
   return path
 }
 
-function showTile(tile, status) {
+/**
+ * @param {Tile} tile
+ * @param {TileElements} elements
+ * @param {Status} status
+ */
+function showTile(tile, elements, status) {
   if (tile.activeOnly && status.role !== 'active') {
-    setText(tile.elements.value, '–')
-    setText(tile.elements.note, 'on the active node')
-    drawChart(tile.elements, [])
+    setText(elements.value, '–')
+    setText(elements.note, 'on the active node')
+    drawChart(elements, [])
     return
   }
 
   const value = tile.value(status)
-  setText(tile.elements.value, value === null ? '–' : tile.format(value))
-  setText(tile.elements.note, tile.note(status))
-  drawChart(tile.elements, tile.series())
+  setText(elements.value, value === null ? '–' : tile.format(value))
+  setText(elements.note, tile.note(status))
+  drawChart(elements, tile.series())
 }
 
-/** Draws `values` so that the last one is at the right edge. */
+/**
+ * Draws `values` so that the last one is at the right edge.
+ *
+ * @param {TileElements} elements
+ * @param {number[]} values
+ */
 function drawChart({ area, line }, values) {
   if (values.length < 2) {
     area.setAttribute('d', '')

@@ -1,6 +1,16 @@
 // The overview's tables of contended keys and oldest locks.
 
-function showTopKeys(status) {
+import { activeNodeLink } from './active-link.js'
+import { outage } from './banners.js'
+import { keyCell, lockCells } from './cells.js'
+import { byId, setChildren, setText } from './dom.js'
+import { formatCount, formatDuration } from './format.js'
+import { numberCell, updateTable } from './table.js'
+
+/** @import { Status } from './json.js' */
+
+/** @param {Status} status */
+export function showTopKeys(status) {
   const isActive = status.role === 'active'
   byId('contention').hidden = !isActive
   byId('replicated-queues').hidden = isActive
@@ -10,6 +20,7 @@ function showTopKeys(status) {
   showOldestLocks(status)
 }
 
+/** @param {Status} status */
 function showContendedKeys(status) {
   const longest = Math.max(...status.contended_keys.map((row) => row.waited), 0.001)
   const rows = status.contended_keys.map((row) => [
@@ -20,10 +31,14 @@ function showContendedKeys(status) {
     numberCell(formatCount(row.waiters)),
     numberCell(formatDuration(row.holder_age)),
   ])
-  updateTable(byId('contended'), rows, 'No recent waits.')
+  updateTable('contended', rows, 'No recent waits.')
 }
 
-/** Only the active node records the waits that have ended. Other nodes know the present queues. */
+/**
+ * Only the active node records the waits that have ended. Other nodes know the present queues.
+ *
+ * @param {Status} status
+ */
 function showReplicatedQueues(status) {
   const queued = status.contended_keys.filter((row) => row.waiters > 0)
   queued.sort((a, b) => b.waiters - a.waiters)
@@ -32,18 +47,20 @@ function showReplicatedQueues(status) {
     numberCell(formatCount(row.waiters)),
     numberCell(formatDuration(row.holder_age)),
   ])
-  updateTable(byId('queues'), rows, 'No waiters.')
+  updateTable('queues', rows, 'No waiters.')
 
+  /** @type {(Node | string)[]} */
   const hint = ['Contended keys are on the active node']
-  if (!outage(status)) hint.push(', ', adminLink(status.active, status))
+  if (!outage(status)) hint.push(', ', activeNodeLink(status))
   setChildren(byId('queues-hint'), ...hint)
 }
 
+/** @param {Status} status */
 function showOldestLocks(status) {
   let emptyText = 'No locks held, other than by election leaders.'
   if (status.held === 0) emptyText = 'No locks held.'
   else if (!status.scan_complete) emptyText = 'Scanning…'
 
-  updateTable(byId('oldest'), status.oldest_locks.map(lockCells), emptyText)
+  updateTable('oldest', status.oldest_locks.map(lockCells), emptyText)
   setText(byId('seen'), status.scan_complete ? 'without election leaders' : 'scanning…')
 }

@@ -1,18 +1,30 @@
 // The overview's table of users.
 
+import { fetchJson } from './api.js'
+import { keyCell } from './cells.js'
+import { byId, setText } from './dom.js'
+import { formatBytes, formatCount, formatDuration } from './format.js'
+import { numberCell, updateTable } from './table.js'
+import { escapeText } from './text.js'
+
+/** @import { Lock, Status, User, Users } from './json.js' */
+/** @import { Cell } from './table.js' */
+
 /** Of more users than this, the table shows those with the oldest locks. */
 const MAX_USER_ROWS = 100
 
-async function refreshUsers(status) {
+/** @param {Status} status */
+export async function refreshUsers(status) {
   if (byId('overview').hidden) return
 
+  /** @type {Users} */
   const { users } = await fetchJson('users.json')
   const isActive = status.role === 'active'
   const rows = selectUsers(users).map((user) => userCells(user, isActive))
 
   // The list always has an entry for the clients without a user.
   byId('user-list').hidden = users.length === 1
-  updateTable(byId('users'), rows, 'No users.')
+  updateTable('users', rows, 'No users.')
 
   let hint = 'counts since this node started'
   if (rows.length < users.length) {
@@ -21,16 +33,30 @@ async function refreshUsers(status) {
   setText(byId('users-hint'), hint)
 }
 
-/** Returns the users to show, in their original order. */
+/**
+ * Returns the users to show, in their original order.
+ *
+ * @param {User[]} users
+ */
 function selectUsers(users) {
+  /** @param {User} user */
   const age = (user) => user.oldest_lock?.age ?? -1
   const oldestFirst = users.toSorted((a, b) => age(b) - age(a))
   const selected = new Set(oldestFirst.slice(0, MAX_USER_ROWS))
   return users.filter((user) => selected.has(user))
 }
 
+/**
+ * @param {User} user
+ * @param {boolean} isActive
+ * @returns {Cell[]}
+ */
 function userCells(user, isActive) {
-  // Only the active node ends leases and waits.
+  /**
+   * Only the active node ends leases and waits.
+   *
+   * @param {number} count
+   */
   const activeCount = (count) => numberCell(isActive ? formatCount(count) : '–')
 
   return [
@@ -45,11 +71,19 @@ function userCells(user, isActive) {
   ]
 }
 
+/**
+ * @param {?string} name
+ * @returns {Cell}
+ */
 function userNameCell(name) {
   if (name === null) return { text: 'No user', small: 'or a removed one' }
   return { className: 'client', text: escapeText(name) }
 }
 
+/**
+ * @param {?Lock} lock
+ * @returns {Cell}
+ */
 function oldestLockCell(lock) {
   if (lock === null) return { text: '–' }
   return { ...keyCell(lock), small: `held for ${formatDuration(lock.age)}` }

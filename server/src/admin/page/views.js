@@ -1,21 +1,31 @@
 // Navigation between the overview, a search and a key.
 
+import { byId, setText, typedById } from './dom.js'
+import { incidentHint, refreshIncidents } from './incidents.js'
+import { showError } from './indicator.js'
+import { refreshKey } from './key.js'
+import { createSearch, refreshSearch, showSearch } from './search.js'
+import { setView, view } from './state.js'
+import { updateTable } from './table.js'
+import { displayKey, displayText, markEscapes } from './text.js'
+
+/** @import { Key } from './json.js' */
+/** @import { TurnPage, View } from './state.js' */
+
 /** The number of views that the browser's Back and Forward buttons restore. */
 const MAX_SAVED_VIEWS = 20
 
-/**
- * The current view. The URL's fragment selects it: #key=KEY, #key_hex=HEX, #prefix=PREFIX, or else
- * the overview.
- *
- * Navigating or turning a page replaces this object, so a refresh discards its response if `view`
- * has changed since the request. Its `search` is updated in place, and only navigating replaces it.
- */
-let view
+const searchField = typedById('prefix', HTMLInputElement)
+const kindFilter = typedById('kind', HTMLSelectElement)
 
-/** The views that the user has left, by the state of their entry in the browser's history. */
+/**
+ * The views that the user has left, by the state of their entry in the browser's history.
+ *
+ * @type {Map<number, View>}
+ */
 const savedViews = new Map()
 
-function navigate() {
+export function navigate() {
   if (view) saveView()
   showView(savedViews.get(history.state) ?? createView())
 }
@@ -23,10 +33,16 @@ function navigate() {
 function saveView() {
   savedViews.delete(view.id)
   savedViews.set(view.id, view)
-  if (savedViews.size > MAX_SAVED_VIEWS) savedViews.delete(savedViews.keys().next().value)
+
+  const [oldest] = savedViews.keys()
+  if (savedViews.size > MAX_SAVED_VIEWS) savedViews.delete(oldest)
 }
 
-/** Creates the view that the fragment selects, and ties it to the current entry of the history. */
+/**
+ * Creates the view that the fragment selects, and ties it to the current entry of the history.
+ *
+ * @returns {View}
+ */
 function createView() {
   const id = Math.random()
   history.replaceState(id, '')
@@ -46,33 +62,39 @@ function createView() {
   }
 }
 
-/** Returns the key in a fragment, in the form that the JSON endpoints use, or `null`. */
+/**
+ * Returns the key in a fragment, in the form that the JSON endpoints use, or `null`.
+ *
+ * @param {URLSearchParams} query
+ * @returns {?Key}
+ */
 function parseKey(query) {
   const key = query.get('key')
   if (key) return { key }
 
-  const hex = query.get('key_hex')
+  const hex = query.get('key_hex') ?? ''
   if (/^([0-9a-f]{2})+$/i.test(hex)) return { key: null, key_hex: hex }
   return null
 }
 
+/** @param {View} next */
 async function showView(next) {
   const { scrollY } = next
-  view = next
+  setView(next)
   resetView()
   scrollTo(0, scrollY)
 
   try {
     await refreshView()
   } catch (error) {
-    showError(error)
+    showError(/** @type {Error} */ (error))
   }
 
   // The page may have been too short for the position until its tables were filled.
   if (view === next && scrollY > 0) scrollTo(0, scrollY)
 }
 
-function saveScrollPosition() {
+export function saveScrollPosition() {
   // A link to the overview scrolls to the top before the view changes.
   if (history.state === view.id) view.scrollY = scrollY
 }
@@ -85,43 +107,45 @@ function resetView() {
   byId('overview').hidden = openedKey !== null || search !== null
 
   const key = openedKey ? displayKey(openedKey) : displayText('')
-  byId('prefix').value = prefix ?? key.text
+  searchField.value = prefix ?? key.text
   byId('queue-key').replaceChildren(...markEscapes(key))
-  byId('kind').value = view.incidentKind
+  kindFilter.value = view.incidentKind
   setText(byId('incident-hint'), incidentHint())
 
-  for (const id of ['holders', 'waiters', 'incidents']) updateTable(byId(id), [], 'Loading…')
+  for (const id of ['holders', 'waiters', 'incidents']) updateTable(id, [], 'Loading…')
   for (const id of ['holder-count', 'queue-count']) setText(byId(id), '')
   for (const id of ['holder-page', 'incident-page']) byId(id).hidden = true
   if (search !== null) showSearch(search)
 }
 
-function refreshView() {
-  return Promise.all([refreshKey(view), refreshSearch(view), refreshIncidents(view)])
+export function refreshView() {
+  return Promise.all([
+    refreshKey(view, turnPage),
+    refreshSearch(view),
+    refreshIncidents(view, turnPage),
+  ])
 }
 
-/** Shows another page of a table. `changes` has the view's new cursor or filter. */
+/** @type {TurnPage} */
 function turnPage(changes) {
-  view = { ...view, ...changes }
+  setView({ ...view, ...changes })
   refreshView().catch(showError)
 }
 
-/** Makes `button` move the view's `cursor` to `next` or, from the last page, back to the first. */
-function updatePager(button, { cursor, next, nextLabel, firstLabel }) {
-  button.hidden = next === null && view[cursor] === null
-  setText(button, next === null ? firstLabel : nextLabel)
-  button.onclick = () => turnPage({ [cursor]: next })
+export function filterIncidents() {
+  turnPage({ incidentKind: kindFilter.value, incidentsBefore: null })
 }
 
-function submitSearch(event) {
+/** @param {SubmitEvent} event */
+export function submitSearch(event) {
   event.preventDefault()
 
   // An unchanged fragment would cause no `hashchange` event, so repeat that search directly.
-  const text = byId('prefix').value
+  const text = searchField.value
   if (text === view.prefix) reloadView()
   else location.hash = `#prefix=${encodeURIComponent(text)}`
 }
 
-function reloadView() {
+export function reloadView() {
   showView(createView())
 }

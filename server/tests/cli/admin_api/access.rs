@@ -58,6 +58,7 @@ fn server_with_login_hides_locks_without_admin_secret() {
     // Not even the clients' secret opens these.
     for path in [
         "/",
+        "/page/main.js",
         "/status.json",
         "/locks.json",
         "/holders.json?key=a",
