@@ -127,6 +127,12 @@ test('a BEGIN that is still running counts as an open transaction', async (t) =>
   await begun
 })
 
+test('an old version of pg is refused by name', async (t) => {
+  const db = await connect(t)
+  db.getTransactionStatus = undefined
+  await assert.rejects(fenced(db, lock, unreachable), /^TypeError.*needs pg 8.21 or later/)
+})
+
 test('an aborted transaction is refused', async (t) => {
   const db = await connect(t)
   await assert.rejects(db.query('BEGIN; SELECT 1 / 0'), { code: DIVISION_BY_ZERO })
