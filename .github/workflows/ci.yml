@@ -19,7 +19,7 @@ defaults:
 jobs:
   linux:
     name: ${{ matrix.suites }}
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     timeout-minutes: 60
     strategy:
       fail-fast: false
@@ -29,7 +29,7 @@ jobs:
           - suites: style docs busy simulation admin
           - suites: packages sources variants
           # Network namespaces and the image tests need root.
-          - suites: processes chaos deployment fencing
+          - suites: processes load chaos deployment fencing
             root: true
     steps:
       - uses: actions/checkout@v7
@@ -45,7 +45,7 @@ jobs:
       - if: ${{ !matrix.root }}
         run: tests/run --strict --install ${{ matrix.suites }}
       - if: ${{ matrix.root }}
-        run: sudo --preserve-env env "PATH=$PATH" tests/run --strict --install ${{ matrix.suites }}
+        run: sudo --preserve-env=CI,JAVA_HOME env "HOME=$HOME" "PATH=$PATH" tests/run --strict --install ${{ matrix.suites }}
       # The upload and the cache run without root.
       - if: ${{ !cancelled() && matrix.root }}
         run: sudo chown -R "$USER" target ~/.cargo
@@ -56,7 +56,7 @@ jobs:
           path: target/test-logs
 
   free-threaded:
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v7
@@ -75,7 +75,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        runner: [macos-15, windows-2025, ubuntu-24.04-arm]
+        runner: [macos-26, windows-2025, ubuntu-26.04-arm]
     steps:
       - uses: actions/checkout@v7
         with: { persist-credentials: false }

@@ -86,14 +86,22 @@ ignored_results() {
         diff <(grep -n '^    fairlock_' "$source" | cut -d: -f1) -
 }
 
-static_link() {
+use_static_library() {
     read -ra libs < <(sed -n 's/^Libs.private://p' "$prefix/lib/pkgconfig/fairlock.pc")
     libs=("$prefix/lib/libfairlock.a" "${libs[@]}")
-    for source in tests/programs/{locks,loss,modes,queries,logging}.c; do
-        LD_LIBRARY_PATH='' native "$source"
-    done
+    LD_LIBRARY_PATH=''
+}
+
+static_link() {
+    use_static_library
+    native tests/programs/locks.c
     libs+=(-static)
     native tests/programs/threads.c
+}
+
+static_repeats() {
+    use_static_library
+    for source in tests/programs/{loss,modes,queries,logging}.c; do native "$source"; done
 }
 
 memcheck() {
@@ -160,6 +168,8 @@ for source in {locks,loss,modes,queries,logging,errors,arguments,warnings,callba
     job "${source%.*}" native "tests/programs/$source"
     job "${source%.*}-valgrind" memcheck "tests/programs/$source"
 done
+# This links no differently from static_link, so it runs only by name, as in `tests/run repeats`.
+[ "$filter" != static_repeats ] || job static_repeats static_repeats
 job example-guard guard_example ../../examples/c/guard.cpp
 for expected in ../../examples/expected/*.txt; do
     name=$(basename "$expected" .txt)

@@ -12,6 +12,7 @@ cd "$ROOT"
 target=wasm32-unknown-unknown translator=v0.5.0
 missing=$(missing_toolchain go)
 [ -z "$missing" ] || { echo "generate.sh needs $missing" >&2 && exit 69; }
+lock_path "$CARGO_TARGET_DIR/go"
 use_rust $target
 go_tool github.com/ncruces/wasm2go $translator
 

@@ -1,5 +1,5 @@
 //! The choice of the rustls crypto provider. A process can install only one, so this test has its
-//! own executable. `tests/run style` also runs it without the `ring` feature.
+//! own executable. `tests/run provider` also runs it without the `ring` feature.
 
 use fairlock::{Client, ErrorKind};
 use rustls::crypto::CryptoProvider;

@@ -7,9 +7,9 @@ LANGUAGES=(rust go java java-async python python-asyncio node c)
 words() { printf '%s\n' "$@"; }
 
 # Builds the driver of a language, and prints its command with one argument on each line.
-driver_command() { # language, suite (default: conformance)
+driver_command() { # language, suite (default: conformance), output directory (default: the suite)
     local suite=${2:-conformance} build=$CARGO_TARGET_DIR/debug
-    local sources=$ROOT/tests/$suite/drivers out=$CARGO_TARGET_DIR/$suite python mode=sync
+    local sources=$ROOT/tests/$suite/drivers out=$CARGO_TARGET_DIR/${3:-$suite} python mode=sync
     mkdir -p "$out"
 
     case $1 in

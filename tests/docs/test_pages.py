@@ -141,7 +141,7 @@ def test_guarantees_name_existing_suites_and_mutants():
     rows = re.findall(r"^\| \*\*.*\|(.*)\|(.*)\|$", prose(ROOT / "docs/guarantees.md"), re.M)
     assert rows
 
-    runner = (ROOT / "tests/run").read_text()
+    runner = (ROOT / "tests/runner/suites.sh").read_text()
     for suites, mutants in rows:
         for suite in suites.split(","):
             assert f"\nsuite_{suite.strip(' `')}()" in runner

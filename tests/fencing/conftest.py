@@ -32,6 +32,8 @@ WORKERS = {
     "java-spring": WITHOUT_MYSQL,
     "go": ALL_DATABASES,
 }
+# A control calls no helper, so with any other worker it repeats what this one shows.
+CONTROL_WORKER = "python-dbapi"
 # Builds the workers in the background, one at a time.
 BUILDER = ThreadPoolExecutor(1)
 KEYS = (f"account:{number}" for number in itertools.count())
@@ -64,6 +66,7 @@ def pytest_configure(config):
     config.addinivalue_line(
         "markers", "nightly: takes minutes to build, so only `-m nightly` runs it"
     )
+    config.addinivalue_line("markers", "repeat: repeats another test, so only `-m repeat` runs it")
     config.addinivalue_line("markers", "dialects(*names): run only on databases of these dialects")
 
 
@@ -98,6 +101,14 @@ def pytest_generate_tests(metafunc):
         metafunc.parametrize(("worker_name", "db_name"), pairs)
     else:
         metafunc.parametrize("db_name", db_names)
+
+
+def pytest_itemcollected(item):
+    """Mark the controls that differ from another only in their worker."""
+    parameters = item.callspec.params if hasattr(item, "callspec") else {}
+    is_control = item.path.name == "test_helpers.py" and parameters.get("fenced") is False
+    if is_control and parameters["worker_name"] != CONTROL_WORKER:
+        item.add_marker("repeat")
 
 
 def pytest_collection_modifyitems(items):

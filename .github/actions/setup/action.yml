@@ -31,13 +31,13 @@ runs:
       with:
         distribution: temurin
         java-version: 25
-    - uses: stCarolas/setup-maven@v5
+    - uses: stCarolas/setup-maven@v5.1
       with:
         maven-version: 3.10.3
     - if: runner.os == 'Linux'
       shell: bash
       run: |
-        sudo add-apt-repository --yes ppa:ubuntu-toolchain-r/test
+        sudo apt-get update
         sudo apt-get install --yes --no-install-recommends gcc-16 g++-16
         for name in cc gcc; do sudo ln -s /usr/bin/gcc-16 "/usr/local/bin/$name"; done
         for name in c++ g++; do sudo ln -s /usr/bin/g++-16 "/usr/local/bin/$name"; done

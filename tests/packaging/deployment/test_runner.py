@@ -1,20 +1,23 @@
-"""Test how tests/run reports results and failures, with stubs in place of its suites."""
+"""Test how tests/run schedules and reports its suites, with stubs in place of them."""
 
 import os
+import signal
+import subprocess
 
 import pytest
 
-from conftest import ROOT, run
+from conftest import ROOT, TIMEOUT, clean_env, run
+from polling import wait_for
 
 # As in sysexits.h.
 EX_UNAVAILABLE = 69
 PASSES = 'echo "1 passed, 0 failed"'
-# This exceeds the 120 lines that tests/failures.awk prints if it finds no report.
+# This exceeds the 120 lines that tests/runner/failures.awk prints if it finds no report.
 NOISE = "yes noise | head -n 200"
 
 
-def run_stubs(directory, monkeypatch, suites, **stubs):
-    """Run a copy of tests/run, in which each keyword argument is the shell code of a suite."""
+def stub_command(directory, monkeypatch, suites, **stubs):
+    """Return the command for a copy of tests/run. Each keyword argument is a suite's shell code."""
     script = (ROOT / "tests/run").read_text()
     script = script.replace('cd "$(dirname "$0")/.."', f"cd {ROOT}")
 
@@ -26,7 +29,79 @@ def run_stubs(directory, monkeypatch, suites, **stubs):
 
     monkeypatch.setenv("CARGO_TARGET_DIR", str(directory))
     monkeypatch.setenv("BUILD", "no")
-    return run("bash", directory / "run", *suites.split())
+    return ["bash", directory / "run", *suites.split()]
+
+
+def run_stubs(directory, monkeypatch, suites, **stubs):
+    return run(*stub_command(directory, monkeypatch, suites, **stubs))
+
+
+def meet(name, *others):
+    """Return a suite that ends only once the others have started too."""
+    waits = "".join(f'until [ -e "$LOGS/{other}.up" ]; do sleep 0.05; done; ' for other in others)
+    return f'touch "$LOGS/{name}.up"; {waits}{PASSES}'
+
+
+def after(*others):
+    """Return a suite that passes only if the others have ended before it starts."""
+    return "".join(f'[ -s "$RESULTS/{other}" ] && ' for other in others) + PASSES
+
+
+def test_waiting_suites_run_beside_a_computing_one(tmp_path, monkeypatch):
+    names = ["docs", "chaos", "simulation"]
+    stubs = {name: meet(name, *names) for name in names}
+    result = run_stubs(tmp_path, monkeypatch, " ".join(names), **stubs)
+    assert result.stdout.endswith("\n3 passed, 0 failed\n")
+
+
+def test_suites_that_measure_load_run_alone(tmp_path, monkeypatch):
+    # The pause would let a suite that starts too early find no result.
+    slow = f"sleep 0.5; {PASSES}"
+    stubs = {
+        "load": f"sleep 0.5; {after('docs', 'simulation')}",
+        "busy": after("load"),
+        "docs": slow,
+        "simulation": slow,
+    }
+    result = run_stubs(tmp_path, monkeypatch, " ".join(stubs), **stubs)
+    assert result.stdout.endswith("\n4 passed, 0 failed\n")
+
+
+def test_failed_build_starts_no_suite(tmp_path, monkeypatch):
+    cargo = tmp_path / "cargo"
+    cargo.write_text("#!/bin/sh\nexit 1\n")
+    cargo.chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+
+    command = stub_command(tmp_path, monkeypatch, "go busy", go=PASSES, busy=PASSES)
+    result = run(*command, env={"BUILD": "yes"})
+    assert "the build failed" in result.stdout
+    assert result.stdout.endswith("\n0 passed, 2 failed\n")
+
+
+def test_interrupt_ends_every_lane(tmp_path, monkeypatch):
+    # Like some test runners, these suites exit normally after Ctrl+C.
+    def hangs(name):
+        program = f"trap 'exit 0' INT; touch {tmp_path}/{name}; while :; do sleep 0.05; done"
+        return f'bash -c "{program}"; {PASSES}'
+
+    later = f"touch {tmp_path}/later"
+    stubs = {"docs": hangs("docs"), "packages": hangs("packages")}
+    stubs |= {"simulation": later, "busy": later}
+    command = stub_command(tmp_path, monkeypatch, " ".join(stubs), **stubs)
+
+    def accept_interrupts():
+        signal.signal(signal.SIGINT, signal.SIG_DFL)
+
+    options = {"stdout": subprocess.PIPE, "process_group": 0, "preexec_fn": accept_interrupts}
+    with subprocess.Popen(command, env=clean_env(), **options) as process:
+        wait_for(lambda: (tmp_path / "docs").exists() and (tmp_path / "packages").exists())
+        os.killpg(process.pid, signal.SIGINT)
+        # The output ends once no lane is left.
+        process.communicate(timeout=TIMEOUT)
+
+    assert process.returncode == 128 + signal.SIGINT
+    assert not (tmp_path / "later").exists()
 
 
 def test_passing_suites_are_listed(tmp_path, monkeypatch):
