@@ -7,7 +7,7 @@ use super::page;
 use super::problems;
 use super::query::QueryParams;
 use crate::commands::QueueJson;
-use axum::extract::{Path, RawQuery, Request, State};
+use axum::extract::{RawQuery, Request, State};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{Html, IntoResponse, Response};
@@ -123,7 +123,6 @@ pub(super) fn router(view: ServerView, auth: Auth) -> Router {
     let app = Arc::new(App::new(view, auth));
     let protected = Router::new()
         .route("/", get(dashboard))
-        .route("/page/{name}", get(page_module))
         .route(METRICS_PATH, get(metrics))
         .route("/status.json", get(status))
         .route("/users.json", get(users))
@@ -182,7 +181,7 @@ async fn security_headers(mut response: Response) -> Response {
         headers.insert(name, HeaderValue::from_static(value));
     }
 
-    // Keep an existing policy. The dashboard sets its own, which allows its modules.
+    // Keep an existing policy. The dashboard sets its own, which allows its script.
     headers
         .entry(header::CONTENT_SECURITY_POLICY)
         .or_insert(HeaderValue::from_static(
@@ -204,14 +203,6 @@ async fn dashboard() -> HttpResult<Response> {
     );
     let html = page::render(&nonce);
     Ok(([(header::CONTENT_SECURITY_POLICY, policy)], Html(html)).into_response())
-}
-
-async fn page_module(Path(name): Path<String>) -> HttpResult<Response> {
-    let Some(source) = page::module(&name) else {
-        return Err(not_found().await);
-    };
-    let content_type = [(header::CONTENT_TYPE, "text/javascript; charset=utf-8")];
-    Ok((content_type, source).into_response())
 }
 
 async fn metrics(State(app): AppState, headers: HeaderMap) -> HttpResult<Response> {

@@ -1,9 +1,9 @@
 // The link from a standby's page to that of the active node.
 
-import { link } from './dom.js'
-import { escapeText } from './text.js'
+import { link } from 'page/dom.js'
+import { escapeText } from 'page/text.js'
 
-/** @import { Status } from './json.js' */
+/** @import { Status } from 'page/json.js' */
 
 /**
  * Returns a link to the admin page of the active node, or its address if that makes no URL.

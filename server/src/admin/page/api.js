@@ -1,6 +1,6 @@
 // Requests to the node's JSON endpoints.
 
-/** @import { Key } from './json.js' */
+/** @import { Key } from 'page/json.js' */
 
 export const POLL_MS = 1000
 const TIMEOUT_MS = 5000

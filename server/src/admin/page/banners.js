@@ -1,11 +1,11 @@
 // The banners above every view.
 
-import { activeNodeLink } from './active-link.js'
-import { byId, element, setChildren } from './dom.js'
-import { plural, shortTime } from './format.js'
-import { escapeText } from './text.js'
+import { activeNodeLink } from 'page/active-link.js'
+import { byId, element, setChildren } from 'page/dom.js'
+import { plural, shortTime } from 'page/format.js'
+import { escapeText } from 'page/text.js'
 
-/** @import { ClusterNode, Problem, Status } from './json.js' */
+/** @import { ClusterNode, Problem, Status } from 'page/json.js' */
 
 /** How long the banner of a past split brain stays. */
 const SPLIT_BRAIN_BANNER_S = 900

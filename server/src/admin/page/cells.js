@@ -1,7 +1,7 @@
 // Describes the cells that show locks, clients and incidents.
 
-import { formatCount, formatDuration, plural } from './format.js'
-import { elidedCell, numberCell } from './table.js'
+import { formatCount, formatDuration, plural } from 'page/format.js'
+import { elidedCell, numberCell } from 'page/table.js'
 import {
   clientName,
   clientOrigin,
@@ -11,10 +11,10 @@ import {
   keyQuery,
   MAX_KEY_LENGTH,
   MAX_NAME_LENGTH,
-} from './text.js'
+} from 'page/text.js'
 
-/** @import { Client, Incident, Key, Lock, Mode, Waiter } from './json.js' */
-/** @import { Cell } from './table.js' */
+/** @import { Client, Incident, Key, Lock, Mode, Waiter } from 'page/json.js' */
+/** @import { Cell } from 'page/table.js' */
 
 /** @param {Key} row */
 export function keyCell(row) {

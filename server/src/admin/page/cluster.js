@@ -1,13 +1,13 @@
 // The overview's table of nodes.
 
-import { outage } from './banners.js'
-import { byId, setText } from './dom.js'
-import { plural } from './format.js'
-import { numberCell, updateTable } from './table.js'
-import { escapeText } from './text.js'
+import { outage } from 'page/banners.js'
+import { byId, setText } from 'page/dom.js'
+import { plural } from 'page/format.js'
+import { numberCell, updateTable } from 'page/table.js'
+import { escapeText } from 'page/text.js'
 
-/** @import { ClusterNode, Status } from './json.js' */
-/** @import { Cell } from './table.js' */
+/** @import { ClusterNode, Status } from 'page/json.js' */
+/** @import { Cell } from 'page/table.js' */
 
 /** @param {Status} status */
 export function showCluster(status) {

@@ -1,11 +1,11 @@
 // The header: the node's role, address and version.
 
-import { bannerLevel, outage } from './banners.js'
-import { byId, setText } from './dom.js'
-import { formatDuration } from './format.js'
-import { escapeText } from './text.js'
+import { bannerLevel, outage } from 'page/banners.js'
+import { byId, setText } from 'page/dom.js'
+import { formatDuration } from 'page/format.js'
+import { escapeText } from 'page/text.js'
 
-/** @import { Status } from './json.js' */
+/** @import { Status } from 'page/json.js' */
 
 /**
  * Sums up the banners in a few words. Returns `null` if none of them reports a problem.

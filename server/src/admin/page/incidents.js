@@ -1,14 +1,14 @@
 // The table of incidents below every view.
 
-import { fetchFirstMatch } from './api.js'
-import { incidentCells } from './cells.js'
-import { updatePager } from './pager.js'
-import { view } from './state.js'
-import { updateTable } from './table.js'
-import { keyQuery, MAX_NAME_LENGTH } from './text.js'
+import { fetchFirstMatch } from 'page/api.js'
+import { incidentCells } from 'page/cells.js'
+import { updatePager } from 'page/pager.js'
+import { view } from 'page/state.js'
+import { updateTable } from 'page/table.js'
+import { keyQuery, MAX_NAME_LENGTH } from 'page/text.js'
 
-/** @import { IncidentPage, Key } from './json.js' */
-/** @import { TurnPage, View } from './state.js' */
+/** @import { IncidentPage, Key } from 'page/json.js' */
+/** @import { TurnPage, View } from 'page/state.js' */
 
 export function incidentHint() {
   if (view.openedKey) return 'of this key, on this node'

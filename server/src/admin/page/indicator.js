@@ -1,14 +1,14 @@
 // Shows whether the page is current, or why it could not be updated.
 
-import { NetworkError } from './api.js'
-import { bannerLevel } from './banners.js'
-import { byId, setText } from './dom.js'
-import { trouble } from './header.js'
-import { isSnapshot } from './search.js'
-import { shownStatus, view } from './state.js'
-import { escapeText } from './text.js'
+import { NetworkError } from 'page/api.js'
+import { bannerLevel } from 'page/banners.js'
+import { byId, setText } from 'page/dom.js'
+import { trouble } from 'page/header.js'
+import { isSnapshot } from 'page/search.js'
+import { shownStatus, view } from 'page/state.js'
+import { escapeText } from 'page/text.js'
 
-/** @import { Status } from './json.js' */
+/** @import { Status } from 'page/json.js' */
 
 /**
  * The time of the last complete update.

@@ -1,16 +1,16 @@
 // The holders and the queue of one key.
 
-import { fetchJson } from './api.js'
-import { holderCells, waiterCells } from './cells.js'
-import { byId, setText } from './dom.js'
-import { plural } from './format.js'
-import { updatePager } from './pager.js'
-import { view } from './state.js'
-import { updateTable } from './table.js'
-import { keyQuery } from './text.js'
+import { fetchJson } from 'page/api.js'
+import { holderCells, waiterCells } from 'page/cells.js'
+import { byId, setText } from 'page/dom.js'
+import { plural } from 'page/format.js'
+import { updatePager } from 'page/pager.js'
+import { view } from 'page/state.js'
+import { updateTable } from 'page/table.js'
+import { keyQuery } from 'page/text.js'
 
-/** @import { HolderPage, Queue } from './json.js' */
-/** @import { TurnPage, View } from './state.js' */
+/** @import { HolderPage, Queue } from 'page/json.js' */
+/** @import { TurnPage, View } from 'page/state.js' */
 
 /**
  * @param {View} requestedView

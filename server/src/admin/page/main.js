@@ -1,16 +1,16 @@
 // Starts the page, and polls the node.
 
-import { fetchJson, POLL_MS } from './api.js'
-import { showBanners } from './banners.js'
-import { showCluster } from './cluster.js'
-import { byId } from './dom.js'
-import { showHeader } from './header.js'
-import { showError, showLive, showPaused } from './indicator.js'
-import { addSample, loadSamples, saveSamples } from './samples.js'
-import { setShownStatus } from './state.js'
-import { showTiles } from './tiles.js'
-import { showTopKeys } from './top-keys.js'
-import { refreshUsers } from './users.js'
+import { fetchJson, POLL_MS } from 'page/api.js'
+import { showBanners } from 'page/banners.js'
+import { showCluster } from 'page/cluster.js'
+import { byId } from 'page/dom.js'
+import { showHeader } from 'page/header.js'
+import { showError, showLive, showPaused } from 'page/indicator.js'
+import { addSample, loadSamples, saveSamples } from 'page/samples.js'
+import { setShownStatus } from 'page/state.js'
+import { showTiles } from 'page/tiles.js'
+import { showTopKeys } from 'page/top-keys.js'
+import { refreshUsers } from 'page/users.js'
 import {
   filterIncidents,
   navigate,
@@ -18,9 +18,9 @@ import {
   reloadView,
   saveScrollPosition,
   submitSearch,
-} from './views.js'
+} from 'page/views.js'
 
-/** @import { Status } from './json.js' */
+/** @import { Status } from 'page/json.js' */
 
 /** @type {number | undefined} */
 let pollTimer

@@ -1,6 +1,6 @@
 // The button below a table that has several pages.
 
-import { byId, setText } from './dom.js'
+import { byId, setText } from 'page/dom.js'
 
 /**
  * Makes a button lead to the next page or, from the last page, back to the first. A cursor of

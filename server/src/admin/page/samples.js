@@ -1,8 +1,8 @@
 // The recent history of the status, and the rates and quantiles that follow from it.
 
-import { POLL_MS } from './api.js'
+import { POLL_MS } from 'page/api.js'
 
-/** @import { Histogram, Status } from './json.js' */
+/** @import { Histogram, Status } from 'page/json.js' */
 
 /** The number of samples in a chart. */
 export const POINTS = 90

@@ -1,15 +1,15 @@
 // The search for held keys.
 
-import { fetchFirstMatch, fetchJson } from './api.js'
-import { keyCell, lockCells } from './cells.js'
-import { byId, setChildren, setText, typedById } from './dom.js'
-import { plural } from './format.js'
-import { shownStatus, view } from './state.js'
-import { cellContent, updateTable } from './table.js'
-import { displayKey, keyQuery, keySpellings } from './text.js'
+import { fetchFirstMatch, fetchJson } from 'page/api.js'
+import { keyCell, lockCells } from 'page/cells.js'
+import { byId, setChildren, setText, typedById } from 'page/dom.js'
+import { plural } from 'page/format.js'
+import { shownStatus, view } from 'page/state.js'
+import { cellContent, updateTable } from 'page/table.js'
+import { displayKey, keyQuery, keySpellings } from 'page/text.js'
 
-/** @import { HolderPage, Key, Lock, LockPage } from './json.js' */
-/** @import { View } from './state.js' */
+/** @import { HolderPage, Key, Lock, LockPage } from 'page/json.js' */
+/** @import { View } from 'page/state.js' */
 
 const LOCKS_PER_PAGE = 200
 /** A search can scan the whole table, so it refreshes only if that has at most this many keys. */

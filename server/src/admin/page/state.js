@@ -1,7 +1,7 @@
 // The current view and the latest status, which several parts of the page read.
 
-/** @import { Key, Status } from './json.js' */
-/** @import { Search } from './search.js' */
+/** @import { Key, Status } from 'page/json.js' */
+/** @import { Search } from 'page/search.js' */
 
 /**
  * The URL's fragment selects a view: #key=KEY, #key_hex=HEX, #prefix=PREFIX, or else the overview.

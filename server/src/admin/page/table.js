@@ -1,9 +1,9 @@
 // Renders tables from descriptions of their cells.
 
-import { element, link, typedById } from './dom.js'
-import { elide, markEscapes } from './text.js'
+import { element, link, typedById } from 'page/dom.js'
+import { elide, markEscapes } from 'page/text.js'
 
-/** @import { DisplayText } from './text.js' */
+/** @import { DisplayText } from 'page/text.js' */
 
 /**
  * @typedef {object} Cell

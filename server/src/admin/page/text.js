@@ -1,8 +1,8 @@
 // Displays keys, names and values as `fairlock inspect` does, and reads copies of them back.
 
-import { element } from './dom.js'
+import { element } from 'page/dom.js'
 
-/** @import { Client, Key } from './json.js' */
+/** @import { Client, Key } from 'page/json.js' */
 
 /** The number of characters above which a list elides a key. */
 export const MAX_KEY_LENGTH = 100

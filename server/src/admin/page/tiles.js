@@ -1,11 +1,11 @@
 // The overview's figures and their charts.
 
-import { byId, element, setText } from './dom.js'
-import { formatBytes, formatCount, formatDuration, formatRate, plural } from './format.js'
-import { averageRate, POINTS, rates, samples, waitQuantile } from './samples.js'
+import { byId, element, setText } from 'page/dom.js'
+import { formatBytes, formatCount, formatDuration, formatRate, plural } from 'page/format.js'
+import { averageRate, POINTS, rates, samples, waitQuantile } from 'page/samples.js'
 
-/** @import { Status } from './json.js' */
-/** @import { Counter } from './samples.js' */
+/** @import { Status } from 'page/json.js' */
+/** @import { Counter } from 'page/samples.js' */
 
 /** @type {Counter} */
 const grants = (status) => status.totals.granted

@@ -1,13 +1,13 @@
 // The overview's tables of contended keys and oldest locks.
 
-import { activeNodeLink } from './active-link.js'
-import { outage } from './banners.js'
-import { keyCell, lockCells } from './cells.js'
-import { byId, setChildren, setText } from './dom.js'
-import { formatCount, formatDuration } from './format.js'
-import { numberCell, updateTable } from './table.js'
+import { activeNodeLink } from 'page/active-link.js'
+import { outage } from 'page/banners.js'
+import { keyCell, lockCells } from 'page/cells.js'
+import { byId, setChildren, setText } from 'page/dom.js'
+import { formatCount, formatDuration } from 'page/format.js'
+import { numberCell, updateTable } from 'page/table.js'
 
-/** @import { Status } from './json.js' */
+/** @import { Status } from 'page/json.js' */
 
 /** @param {Status} status */
 export function showTopKeys(status) {

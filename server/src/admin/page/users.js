@@ -1,14 +1,14 @@
 // The overview's table of users.
 
-import { fetchJson } from './api.js'
-import { keyCell } from './cells.js'
-import { byId, setText } from './dom.js'
-import { formatBytes, formatCount, formatDuration } from './format.js'
-import { numberCell, updateTable } from './table.js'
-import { escapeText } from './text.js'
+import { fetchJson } from 'page/api.js'
+import { keyCell } from 'page/cells.js'
+import { byId, setText } from 'page/dom.js'
+import { formatBytes, formatCount, formatDuration } from 'page/format.js'
+import { numberCell, updateTable } from 'page/table.js'
+import { escapeText } from 'page/text.js'
 
-/** @import { Lock, Status, User, Users } from './json.js' */
-/** @import { Cell } from './table.js' */
+/** @import { Lock, Status, User, Users } from 'page/json.js' */
+/** @import { Cell } from 'page/table.js' */
 
 /** Of more users than this, the table shows those with the oldest locks. */
 const MAX_USER_ROWS = 100

@@ -1,16 +1,16 @@
 // Navigation between the overview, a search and a key.
 
-import { byId, setText, typedById } from './dom.js'
-import { incidentHint, refreshIncidents } from './incidents.js'
-import { showError } from './indicator.js'
-import { refreshKey } from './key.js'
-import { createSearch, refreshSearch, showSearch } from './search.js'
-import { setView, view } from './state.js'
-import { updateTable } from './table.js'
-import { displayKey, displayText, markEscapes } from './text.js'
+import { byId, setText, typedById } from 'page/dom.js'
+import { incidentHint, refreshIncidents } from 'page/incidents.js'
+import { showError } from 'page/indicator.js'
+import { refreshKey } from 'page/key.js'
+import { createSearch, refreshSearch, showSearch } from 'page/search.js'
+import { setView, view } from 'page/state.js'
+import { updateTable } from 'page/table.js'
+import { displayKey, displayText, markEscapes } from 'page/text.js'
 
-/** @import { Key } from './json.js' */
-/** @import { TurnPage, View } from './state.js' */
+/** @import { Key } from 'page/json.js' */
+/** @import { TurnPage, View } from 'page/state.js' */
 
 /** The number of views that the browser's Back and Forward buttons restore. */
 const MAX_SAVED_VIEWS = 20

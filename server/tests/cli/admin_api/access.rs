@@ -58,7 +58,6 @@ fn server_with_login_hides_locks_without_admin_secret() {
     // Not even the clients' secret opens these.
     for path in [
         "/",
-        "/page/main.js",
         "/status.json",
         "/locks.json",
         "/holders.json?key=a",
@@ -185,12 +184,12 @@ fn responses_have_security_headers_and_a_fresh_nonce() {
         );
     }
 
-    // The page's style and script carry the policy's nonce, and no placeholder is left.
+    // The page's style and scripts carry the policy's nonce, and no placeholder is left.
     let pages = [server.get("/"), server.get("/")];
     for page in &pages {
         let attribute = format!("nonce=\"{}\"", policy_nonce(page));
         let uses = page.text().matches(&attribute).count();
-        assert_eq!(uses, 2, "the style and the script");
+        assert_eq!(uses, 3, "the style, the import map and the script");
         assert!(!page.text().contains("{{nonce}}"));
     }
 

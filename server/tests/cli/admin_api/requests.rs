@@ -49,12 +49,6 @@ fn rejects_invalid_requests() {
             .is_some_and(|error| error.contains("/status.json"))
     );
 
-    // Of the page's files, only its modules are served by name.
-    assert_eq!(server.get("/page/main.js").status, 200);
-    for path in ["/page/mod.rs", "/page/..%2Fmod.rs", "/page/"] {
-        assert_eq!(server.get(path).status, 404, "{path}");
-    }
-
     // A parameter is out of range, misspelled, missing or malformed.
     for path in [
         "/locks.json?limit=0",
