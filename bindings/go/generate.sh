@@ -17,11 +17,11 @@ use_rust $target
 go_tool github.com/ncruces/wasm2go $translator
 
 # Every client has its own memory, of which the default stack would take 1 MiB. Panic messages must
-# not contain the paths of this machine.
+# not contain the paths of this machine. A compiler cache's daemon must not inherit the lock.
 out=$CARGO_TARGET_DIR/go
 RUSTFLAGS="-Clink-arg=-zstack-size=65536 --remap-path-prefix=${CARGO_HOME:-$HOME/.cargo}=cargo" \
     cargo rustc --quiet --locked -p fairlock-go --crate-type cdylib --profile wasm \
-    --target $target --target-dir "$out" ${OLDER_RUST:+--ignore-rust-version}
+    --target $target --target-dir "$out" ${OLDER_RUST:+--ignore-rust-version} 8>&-
 
 wasm=$out/$target/wasm/fairlock_go.wasm source=bindings/go/internal/core/core.go
 if [ ! "$out/core.go" -nt "$wasm" ] || [ ! "$out/core.go" -nt bindings/go/generate.sh ]; then

@@ -84,6 +84,10 @@ report() {
     }
 
     for name in "${broken[@]}"; do report_failures "$name"; done
+    if [ -e "$LOGS/build.failed" ]; then
+        echo "── errors of the build ($LOGS/build.log)"
+        print_failures "$LOGS/build.log"
+    fi
 
     local skipped=$LOGS/skipped
     cat "$LOGS"/*.skipped >"$skipped" 2>/dev/null

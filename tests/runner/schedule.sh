@@ -5,7 +5,8 @@
 # These run the dev build, and spend much of their time waiting for timers. Several run at a time.
 # The longest come first, so that the lanes end together.
 WAITING=(docs processes python fencing rust go chaos java conformance admin deployment c node)
-WAITING_LANES=$((CORES + 1))
+# The upper limit protects a container whose CPU quota is far below its number of cores.
+WAITING_LANES=$((CORES < 4 ? CORES + 1 : 5))
 # These compile builds of their own at a low priority, one suite at a time, beside the waiting ones.
 COMPUTING=(packages simulation)
 # Every other suite but `style` runs alone, at the end.
@@ -48,11 +49,12 @@ run_suite() { # name
     sed -En 's/^(reruns|replay with|report|older compiler): /   &/p' "$log" | awk '!seen[$0]++'
 }
 
-# Runs each of the suites that no other lane has started, unless the build has failed.
+# Runs each of the suites that no other lane has started, unless the build has failed or the run
+# was killed.
 lane() { # suite…
     local name
     for name; do
-        [ ! -e "$LOGS/build.failed" ] || return 0
+        if [ -e "$LOGS/build.failed" ] || ! kill -0 $$ 2>/dev/null; then return; fi
         if (set -o noclobber && : >"$RESULTS/$name") 2>/dev/null; then run_suite "$name"; fi
     done
 }
@@ -93,7 +95,7 @@ run_waiting_suites() {
 
     if [ "${BUILD:-yes}" != no ]; then
         echo "── build"
-        if ! timed build build_for_waiting_suites; then
+        if ! timed build build_for_waiting_suites 2>&1 | tee "$LOGS/build.log"; then
             echo "── the build failed with the errors above"
             touch "$LOGS/build.failed"
         fi

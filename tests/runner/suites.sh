@@ -33,7 +33,7 @@ rust_tests() { # threads, cargo argument…
         RUST_TEST_THREADS=$1 cargo test "${WORKSPACE[@]}" --no-fail-fast "${@:2}"
     fi
 }
-CORES=$(getconf _NPROCESSORS_ONLN)
+CORES=$(nproc)
 # These CLI tests run openssl, curl and script.
 SYSTEM_TESTS=(security_guide:: job_control::)
 # These take more than a third of the suite's time.
@@ -77,8 +77,9 @@ suite_processes() {
     if use_nextest; then
         rust_tests "$CORES" --tests -E "package(fairlock-processes) and not ($LOAD_TESTS)" || status=1
     else
-        cargo test -p fairlock-processes --no-fail-fast --lib --bins --test={cluster,restart,timers} \
-            -- --test-threads 1 || status=1
+        # This selection has other features, so it would replace programs that other suites run.
+        cargo test -p fairlock-processes --target-dir "$CARGO_TARGET_DIR/processes" --no-fail-fast \
+            --lib --bins --test={cluster,restart,timers} -- --test-threads 1 || status=1
     fi
     return $status
 }

@@ -69,14 +69,15 @@ def test_suites_that_measure_load_run_alone(tmp_path, monkeypatch):
 
 def test_failed_build_starts_no_suite(tmp_path, monkeypatch):
     cargo = tmp_path / "cargo"
-    cargo.write_text("#!/bin/sh\nexit 1\n")
+    cargo.write_text("#!/bin/sh\necho the error >&2\nexit 1\n")
     cargo.chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
 
     command = stub_command(tmp_path, monkeypatch, "go busy", go=PASSES, busy=PASSES)
     result = run(*command, env={"BUILD": "yes"})
-    assert "the build failed" in result.stdout
-    assert result.stdout.endswith("\n0 passed, 2 failed\n")
+    _, report = result.stdout.split("errors of the build")
+    assert "the error" in report
+    assert report.endswith("\n0 passed, 2 failed\n")
 
 
 def test_interrupt_ends_every_lane(tmp_path, monkeypatch):
