@@ -162,14 +162,38 @@ test("a user's reached max_memory has a banner", { timeout: TIMEOUT }, async (t)
   await waitForText(page, 'incidents', 'user billing')
 })
 
+// A server refuses to start with an expired certificate, so this must outlast a slow start.
+const CERTIFICATE_LIFETIME_MS = 5000
+
+// Only `openssl ca` takes an exact time of expiry, and it needs a configuration.
+const OPENSSL_CONFIGURATION = `
+[ca]
+default_ca = own
+[own]
+database = index
+new_certs_dir = .
+rand_serial = yes
+default_md = sha256
+policy = names
+x509_extensions = extensions
+[names]
+commonName = supplied
+[extensions]
+subjectAltName = IP:127.0.0.1
+`
+
 test('an expired certificate has a banner', { timeout: TIMEOUT }, async (t) => {
-  // A certificate that is valid for 0 days expires within a second.
   const cwd = temporaryDirectory()
+  writeFileSync(path.join(cwd, 'configuration'), OPENSSL_CONFIGURATION)
+  writeFileSync(path.join(cwd, 'index'), '')
+
+  // The format is YYYYMMDDHHMMSSZ.
+  const expiry = new Date(Date.now() + CERTIFICATE_LIFETIME_MS)
+  const end = expiry.toISOString().replace(/[-:T]|\.\d+/g, '')
   for (const command of [
     'req -nodes -subj /CN=node -newkey ec -pkeyopt ec_paramgen_curve:P-256 -keyout key -out request',
-    'x509 -req -days 0 -in request -signkey key -extfile extensions -out certificate',
+    `ca -batch -config configuration -selfsign -keyfile key -enddate ${end} -in request -out certificate`,
   ]) {
-    writeFileSync(path.join(cwd, 'extensions'), 'subjectAltName=IP:127.0.0.1\n')
     execFileSync('openssl', command.split(' '), { cwd, stdio: 'pipe' })
   }
   const tls = ['--tls-cert', path.join(cwd, 'certificate'), '--tls-key', path.join(cwd, 'key')]
