@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 pub(super) const FILE_NAME: &str = "running";
+const BOOT_ID_FILE: &str = "/proc/sys/kernel/random/boot_id";
 /// Only Linux has a boot ID. Other systems compare the file's age with their uptime.
 const NO_BOOT_ID: &str = "unknown\n";
 
@@ -29,10 +30,9 @@ pub(super) struct Marker {
 impl Marker {
     /// The caller must hold the lock on `data_dir`.
     pub(super) fn new(data_dir: &Path) -> Self {
-        let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id");
         Self {
             directory: data_dir.to_owned(),
-            boot_id: boot_id.unwrap_or_else(|_| NO_BOOT_ID.to_owned()),
+            boot_id: read_boot_id(Path::new(BOOT_ID_FILE)),
             is_durable: false,
         }
     }
@@ -51,7 +51,8 @@ impl Marker {
     }
 
     fn is_from_this_boot(&self) -> io::Result<bool> {
-        if fs::read_to_string(self.path())? != self.boot_id {
+        let recorded = fs::read_to_string(self.path())?;
+        if recorded.is_empty() || recorded != self.boot_id {
             return Ok(false);
         }
         if self.boot_id != NO_BOOT_ID {
@@ -87,6 +88,16 @@ impl Marker {
             self.is_durable = self.path().exists();
         }
         written
+    }
+}
+
+/// Returns an empty ID if a sandbox hides it, so that every kill counts as a reboot. The file's age
+/// could not show that the disk has moved to another machine.
+fn read_boot_id(path: &Path) -> String {
+    if cfg!(target_os = "linux") {
+        fs::read_to_string(path).unwrap_or_default()
+    } else {
+        NO_BOOT_ID.to_owned()
     }
 }
 
@@ -132,6 +143,21 @@ mod tests {
         let file = fs::File::options().write(true).open(running.path());
         file.unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
         assert!(running.may_lack_grants());
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn hidden_boot_id_counts_as_reboot() {
+        let directory = TempDir::new("marker-hidden");
+        let boot_id = read_boot_id(&directory.path().join("missing"));
+        let mut running = marker(&directory, &boot_id);
+
+        running.set(Exposure::PowerLoss);
+        assert!(running.may_lack_grants());
+
+        // A graceful stop still causes no pause.
+        running.set(Exposure::None);
+        assert!(!running.may_lack_grants());
     }
 
     #[test]

@@ -75,6 +75,13 @@ def test_sandbox_keeps_its_security_score(installed):
     )
 
 
+def test_sandbox_shows_the_boot_id():
+    """The server reads it from /proc/sys, to tell a crash from a loss of power."""
+    for name, text in settings(UNIT):
+        assert (name, text) != ("ProcSubset", "pid")
+        assert name not in ("InaccessiblePaths", "TemporaryFileSystem") or "/proc" not in text
+
+
 def test_sysusers_creates_user(tmp_path):
     # In an empty root, the result does not depend on the users of this machine.
     options = ["--dry-run", "--root", tmp_path]
