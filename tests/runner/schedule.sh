@@ -7,7 +7,7 @@
 WAITING=(docs processes python fencing rust go chaos java conformance admin deployment c node)
 # The upper limit protects a container whose CPU quota is far below its number of cores.
 WAITING_LANES=$((CORES < 4 ? CORES + 1 : 5))
-# These compile builds of their own at a low priority, one suite at a time, beside the waiting ones.
+# These compile builds of their own at a low priority, beside each other and the waiting ones.
 COMPUTING=(packages simulation)
 # Every other suite but `style` runs alone, at the end.
 
@@ -106,13 +106,13 @@ run_waiting_suites() {
     side_by_side "${lanes[@]}"
 }
 
-run_computing_suites() {
+computing_lane() {
     local names
     mapfile -t names < <(among_selected "${COMPUTING[@]}")
     lane "${names[@]}"
 }
 
 run_suites() {
-    side_by_side run_waiting_suites run_computing_suites
+    side_by_side run_waiting_suites computing_lane computing_lane
     lane "${SUITES[@]}"
 }

@@ -87,8 +87,7 @@ def test_interrupt_ends_every_lane(tmp_path, monkeypatch):
         return f'bash -c "{program}"; {PASSES}'
 
     later = f"touch {tmp_path}/later"
-    stubs = {"docs": hangs("docs"), "packages": hangs("packages")}
-    stubs |= {"simulation": later, "busy": later}
+    stubs = {"style": hangs("style"), "packages": hangs("packages"), "docs": later, "busy": later}
     command = stub_command(tmp_path, monkeypatch, " ".join(stubs), **stubs)
 
     def accept_interrupts():
@@ -96,7 +95,7 @@ def test_interrupt_ends_every_lane(tmp_path, monkeypatch):
 
     options = {"stdout": subprocess.PIPE, "process_group": 0, "preexec_fn": accept_interrupts}
     with subprocess.Popen(command, env=clean_env(), **options) as process:
-        wait_for(lambda: (tmp_path / "docs").exists() and (tmp_path / "packages").exists())
+        wait_for(lambda: (tmp_path / "style").exists() and (tmp_path / "packages").exists())
         os.killpg(process.pid, signal.SIGINT)
         # The output ends once no lane is left.
         process.communicate(timeout=TIMEOUT)
