@@ -39,7 +39,8 @@ worker_command() { # worker
         ;;
     java-*)
         local java=$ROOT/bindings/java jars=$out/java.classpath
-        [ "$jars" -nt "$sources/pom.xml" ] ||
+        # The list can outlive Maven's repository, which has the jars.
+        { [ "$jars" -nt "$sources/pom.xml" ] && tr : '\0' <"$jars" | xargs -0 ls &>/dev/null; } ||
             mvn --batch-mode --quiet --file "$sources/pom.xml" -Dmdep.outputFile="$jars" \
                 -Dmdep.regenerateFile validate org.apache.maven.plugins:maven-dependency-plugin:3.11.0:build-classpath >&2 ||
             return
