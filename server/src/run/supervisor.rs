@@ -17,7 +17,7 @@ use super::{MAX_POLL_TIMEOUT, now};
 use crate::arguments::{OnLost, Renewal, RunArgs};
 use crate::exit::{self, Failure, report};
 use crate::inbox::{Inbox, Received};
-use crate::sys::signal::{SIGINT, SIGTERM, Signal};
+use crate::sys::signal::{SIGINT, SIGTERM, Signal, was_caught};
 use crate::{connect, stderr};
 use fairlock::__internal::ErrorExt;
 use fairlock::{CancelHandle, Client, Error, ErrorKind, Lock, LostReason};
@@ -57,7 +57,6 @@ pub(super) struct Supervisor {
     keys_to_free: usize,
     /// The last SIGINT that `run` received.
     interrupt: Option<Signal>,
-    received_sigterm: bool,
 }
 
 impl Supervisor {
@@ -84,7 +83,6 @@ impl Supervisor {
             loss_reported: false,
             keys_to_free: 0,
             interrupt: None,
-            received_sigterm: false,
         }
     }
 
@@ -120,11 +118,13 @@ impl Supervisor {
     /// `run` received that signal and `code` reports termination by it. It also ends by SIGINT if
     /// the last one came from Ctrl+C.
     fn finish(self, code: u8) -> u8 {
-        let was_fatal = |number| code == exit::signal_code(number);
+        // The job's end can overtake the signal that caused it on the way to the inbox.
+        let was_fatal = |number| was_caught(number) && code == exit::signal_code(number);
         let number = match self.interrupt {
             // As with flock(1), Ctrl+C ends the calling script even if the command handled it.
-            Some(signal) if signal.sent_to_group || was_fatal(SIGINT) => SIGINT,
-            _ if self.received_sigterm && was_fatal(SIGTERM) => SIGTERM,
+            Some(signal) if signal.sent_to_group => SIGINT,
+            _ if was_fatal(SIGINT) => SIGINT,
+            _ if was_fatal(SIGTERM) => SIGTERM,
             _ => return code,
         };
 
@@ -186,15 +186,12 @@ impl Supervisor {
         (!remaining.is_zero()).then_some(RunEvent::Held { expiry })
     }
 
-    /// Translates an item of the inbox into an event. Also records SIGINT and SIGTERM for
-    /// [`Self::finish`].
+    /// Translates an item of the inbox into an event. Also records SIGINT for [`Self::finish`].
     fn received_event(&mut self, received: Received<SupervisorMessage>) -> Option<RunEvent> {
         match received {
             Received::Signal(signal) => {
-                match signal.number {
-                    SIGINT => self.interrupt = Some(signal),
-                    SIGTERM => self.received_sigterm = true,
-                    _ => {}
+                if signal.number == SIGINT {
+                    self.interrupt = Some(signal);
                 }
                 Some(RunEvent::Signal(signal))
             }

@@ -5,6 +5,7 @@ use crate::exit::Failure;
 pub(crate) use imp::*;
 use serde::{Deserialize, Serialize};
 use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 
 /// A received signal.
@@ -63,6 +64,18 @@ fn setup_error(error: io::Error) -> Failure {
     Failure::other(format_args!("cannot set up signal handling: {error}"))
 }
 
+/// One bit for each signal that `subscribe` has caught.
+static CAUGHT: AtomicU64 = AtomicU64::new(0);
+
+fn record(number: i32) {
+    CAUGHT.fetch_or(1 << number, Ordering::Relaxed);
+}
+
+/// Returns whether `subscribe` has caught this signal, even if it has not delivered it yet.
+pub(crate) fn was_caught(number: i32) -> bool {
+    CAUGHT.load(Ordering::Relaxed) & (1 << number) != 0
+}
+
 #[cfg(unix)]
 mod imp {
     use super::{Failure, Signal, SignalSource, setup_error};
@@ -102,6 +115,12 @@ mod imp {
             .filter(|number| !is_ignored(*number));
         let mut signals =
             SignalsInfo::<WithRawSiginfo>::new(numbers.clone()).map_err(setup_error)?;
+
+        for number in numbers.clone() {
+            // SAFETY: the handler only updates an atomic, which is async-signal-safe.
+            unsafe { signal_hook::low_level::register(number, move || super::record(number)) }
+                .map_err(setup_error)?;
+        }
 
         let forward = move || {
             for info in &mut signals {
@@ -225,6 +244,7 @@ mod imp {
 
         let forward = move || loop {
             let number = runtime.block_on(signals.next());
+            super::record(number);
             deliver(Signal {
                 number,
                 sender: 0,
