@@ -1,14 +1,15 @@
 //! Evicts a grant by its token (Eviction 1).
 //!
 //! An eviction is idempotent, so the request is resent until any transmission is answered. If the
-//! grant belongs to a lock of this session, the server notifies the session like any other holder.
+//! grant belongs to a lock of this session, that lock is lost before the call completes (Leases 6).
 
 use crate::delivery::exchange::{Delivery, Exchange, Trigger};
 use crate::delivery::resend_periodically::ResendPeriodically;
+use crate::error::LostReason;
 use crate::io::{CallId, CallOutcome};
 use crate::ops::operation::{OpContext, OpInput, Operation};
 use crate::time::Timestamp;
-use fairlock_protocol::{Key, Opcode, Reply, Request, Token};
+use fairlock_protocol::{EvictionCause, Key, Opcode, Reply, Request, Token};
 use std::time::Duration;
 
 /// The state machine of an eviction.
@@ -43,6 +44,22 @@ impl EvictOp {
             Delivery::Fail(error) => cx.finish(exchange, Err(error)),
         }
     }
+
+    /// Reports the lock that has the token, if any, as lost, because either reply means that the
+    /// token is stale. The lock still needs its release, which only the application may start.
+    fn lose_own_lock(&self, reply: &Reply<'_>, cx: &mut OpContext) {
+        let Some(id) = cx.locks.find(self.key.as_ref(), self.token) else {
+            return;
+        };
+
+        if let Reply::Evicted { .. } = reply {
+            cx.locks.update(id, |lock| {
+                lock.eviction.get_or_insert(EvictionCause::Requested);
+            });
+        }
+        cx.check_expiry(id);
+        cx.lose_lock(id, LostReason::Taken);
+    }
 }
 
 impl Operation for EvictOp {
@@ -54,6 +71,8 @@ impl Operation for EvictOp {
             }
             OpInput::Trigger(trigger) => self.deliver(trigger, exchange, cx),
             OpInput::Reply { reply, .. } => {
+                self.lose_own_lock(reply, cx);
+
                 let remaining = match reply {
                     Reply::Evicted { remaining, .. } => Some(remaining.duration()),
                     // The token is stale. An unanswered transmission may have evicted the holder,

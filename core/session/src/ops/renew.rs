@@ -282,8 +282,12 @@ impl RenewOp {
                 if renewed.is_some() {
                     // End the countdown of `release_after_disconnect`. A disconnect that starts it
                     // also replaces the verification, so this request was sent after the latest
-                    // such disconnect.
-                    cx.locks.update(lock, |lock| lock.disconnected_at = None);
+                    // such disconnect. The same goes for the notification of an eviction, which a
+                    // failure must then have undone.
+                    cx.locks.update(lock, |lock| {
+                        lock.disconnected_at = None;
+                        lock.eviction = None;
+                    });
                 } else {
                     cx.lose_lock(lock, LostReason::Taken);
                 }

@@ -59,8 +59,7 @@ pub(crate) fn receive(
             // The sender may no longer be the active node, so the notification alone does not lose
             // the lock. Ask the active node whether it still has the grant.
             if let Some(lock) = cx.locks.find(key, token) {
-                cx.locks
-                    .update(lock, |lock| lock.eviction = lock.eviction.or(eviction));
+                cx.locks.update(lock, |lock| lock.eviction = eviction);
                 RenewOp::verify(lock, VerifyCause::Notification, cx);
             }
         } else if inbound.reply == Reply::UnknownNotification {

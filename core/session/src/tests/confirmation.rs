@@ -86,7 +86,7 @@ fn confirmation_is_retransmitted() {
 }
 
 #[test]
-fn stale_confirmation_restarts_acquire() {
+fn stale_confirmation_releases_grant_and_restarts_acquire() {
     let mut h = Harness::connected(&["a:1"]);
     let Confirming {
         call,
@@ -96,8 +96,12 @@ fn stale_confirmation_restarts_acquire() {
 
     h.reply(slot, &format!("K k stale {}", tag(&renewal)));
 
+    // An evicted grant still holds the key, so its release must precede the new request.
+    let [(release_slot, release), (slot, line)] = h.all_lines().try_into().expect("two requests");
+    assert!(release.starts_with("R k 100 #"), "{release}");
+    assert_eq!(release_slot, slot);
+
     // The delayed grant has used 0.3 s of the wait.
-    let (slot, line) = h.all_lines().pop().expect("a new acquire");
     assert!(
         line.starts_with("A k 1.2 4.7 #") && tag(&line) != "#1",
         "{line}"

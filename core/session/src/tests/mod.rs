@@ -35,6 +35,7 @@ mod decline;
 mod disconnect;
 mod discovery;
 mod durations;
+mod eviction;
 mod failover;
 mod fence;
 mod first_dial;
