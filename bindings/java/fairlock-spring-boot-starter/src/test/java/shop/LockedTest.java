@@ -147,6 +147,20 @@ class LockedTest extends ShopFixture {
     orders.run(1, () -> {});
   }
 
+  @Test
+  void evictedMethodKeepsItsKeyUntilItReturns() {
+    orders.runIgnoringLoss(() -> {
+      client.evict("order:1");
+      awaitLoss(client);
+
+      // Neither the check nor a nested call has released the key.
+      assertThrows(LockLostException.class, () -> orders.run(1, () -> fail("got a new grant")));
+      assertTrue(client.tryLock("order:1").isEmpty());
+    });
+
+    assertFalse(client.locked("order:1"));
+  }
+
   /** SpEL evaluates an unknown variable as null, so every call would lock "order:null". */
   @Test
   void unknownVariableIsNotAKey() {

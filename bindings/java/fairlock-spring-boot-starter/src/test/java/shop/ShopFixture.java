@@ -264,6 +264,11 @@ abstract class ShopFixture {
   /** Force-releases "order:1", and waits until this thread's lock reports the loss. */
   static void loseTheLock(FairlockClient client) {
     assertTrue(client.forceRelease("order:1"));
+    awaitLoss(client);
+  }
+
+  /** Waits until this thread's lock on "order:1" reports its loss. */
+  static void awaitLoss(FairlockClient client) {
     while (client.reentrantLock("order:1").isHeldByCurrentThread()) {
       // The test's timeout interrupts this thread.
       assertFalse(Thread.currentThread().isInterrupted(), "timed out waiting for the loss");

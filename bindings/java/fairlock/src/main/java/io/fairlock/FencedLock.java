@@ -8,6 +8,7 @@ import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.WeakHashMap;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.Condition;
@@ -38,8 +39,17 @@ import org.jspecify.annotations.Nullable;
  * {@link #unlock} throws that exception too. A lock that is not renewed may be left to expire. Its
  * expiry is reported only by the instances through which the thread locked it.
  *
- * <p>A lock that was lost as {@link LostReason#TAKEN}, as after a stale token, is released once its
- * thread learns of the loss. The next holder can then start before the thread has unlocked.
+ * <p><b>Always unlock, even if {@link #isHeldByCurrentThread} is false.</b> An evicted lock keeps
+ * its key until the last {@link #unlock} or the end of its lease, so that the thread can finish
+ * before the next holder starts. See "Eviction" in docs/semantics.md. A lock that was lost as
+ * {@link LostReason#TAKEN} is released sooner in two cases:
+ *
+ * <ul>
+ *   <li>The thread has learned of the loss, and waits for the key again. A {@code tryLock} that
+ *       does not wait releases nothing, so it can find the key held.
+ *   <li>The thread learns of the loss after a {@link FencedTransaction} has thrown {@link
+ *       StaleTokenException}.
+ * </ul>
  *
  * <p>A thread that holds the key exclusively may also lock it shared. For any other change of mode,
  * a method that waits throws {@link IllegalStateException}. Methods that lock can also fail like
@@ -50,15 +60,16 @@ public final class FencedLock implements Lock {
   // together with the counts of its thread's entries. Each successful lock call "enters" the hold.
   //
   // A hold is recorded in two places. HOLDS lets all instances for the key find and re-enter it.
-  // The hold leaves that map when it "ends", at the last unlock or when the thread learns of a
-  // loss, so that the next lock call acquires a new grant. A lost hold still has outstanding
-  // unlocks, which must report the loss. They find the hold in the instance's lastEntered.
+  // The hold "ends" at the last unlock or when the thread learns of a loss, so that the next lock
+  // call acquires a new grant. A lost hold still has outstanding unlocks, which must report the
+  // loss and release the grant. They find the hold in HOLDS for as long as it may keep others
+  // waiting, and afterwards in the instance's lastEntered.
 
   /** The longest wait that the server accepts. */
   private static final long MAX_WAIT_NANOS = TimeUnit.DAYS.toNanos(365);
 
   /**
-   * The holds that can be re-entered. The map is static, so that a held lock stays reachable and
+   * Each thread's latest hold of a key. The map is static, so that a held lock stays reachable and
    * renewed even if the application drops every instance.
    */
   private static final Map<Owner, Hold> HOLDS = new ConcurrentHashMap<>();
@@ -66,10 +77,14 @@ public final class FencedLock implements Lock {
   /** Identifies a hold. {@code calls} stands for the client. */
   private record Owner(Calls calls, Bytes key, Thread thread) {}
 
-  /** A thread's grant of a key, and its entries. Only that thread uses the fields. */
+  /** A thread's grant of a key, and its entries. Only that thread uses the counts and flags. */
   private static final class Hold {
     final LockHandle lock;
     final GrantMode mode;
+    final Duration lease;
+
+    /** Completing this removes the hold from {@link #HOLDS}. */
+    final CompletableFuture<@Nullable Void> removal = new CompletableFuture<>();
 
     /** The number of outstanding unlocks by mode. A mode is removed when it reaches zero. */
     final Map<GrantMode, Integer> counts = new HashMap<>();
@@ -77,9 +92,25 @@ public final class FencedLock implements Lock {
     /** Whether the thread has released the lock or learned of its loss. */
     boolean ended;
 
-    Hold(LockHandle lock, GrantMode mode) {
+    /** Whether the thread has learned that the lock was taken, and has not released it early. */
+    boolean mayKeepKey;
+
+    Hold(LockHandle lock, GrantMode mode, Duration lease) {
       this.lock = lock;
       this.mode = mode;
+      this.lease = lease;
+    }
+
+    /**
+     * Removes a lost hold from {@link #HOLDS}, because its thread may never unlock it. A lock that
+     * was taken can keep its key for up to a lease, so its hold stays for that long.
+     */
+    void removeAfterLoss(LostReason reason) {
+      if (reason == LostReason.TAKEN) {
+        removal.completeOnTimeout(null, lease.toNanos(), TimeUnit.NANOSECONDS);
+      } else {
+        removal.complete(null);
+      }
     }
 
     /** Returns whether the thread may enter this hold in the requested mode. */
@@ -148,6 +179,7 @@ public final class FencedLock implements Lock {
   @Override
   public void lock() {
     if (!reenter()) {
+      releaseTakenGrant();
       startHold(acquireCall(options).join());
     }
   }
@@ -209,7 +241,7 @@ public final class FencedLock implements Lock {
   }
 
   /**
-   * Decrements the hold count, and releases the lock when it reaches zero.
+   * Decrements the hold count, and releases the lock when it reaches zero, even after a loss.
    *
    * @throws LockLostException if the lock was lost
    * @throws IllegalMonitorStateException if this thread has no outstanding unlock
@@ -221,7 +253,8 @@ public final class FencedLock implements Lock {
 
     // Closing throws after a loss, so the last unlock forgets the hold before it closes the lock.
     if (hold.counts.isEmpty()) {
-      end(hold);
+      hold.ended = true;
+      hold.removal.complete(null);
       lastEntered.remove(Thread.currentThread(), hold);
       hold.lock.close();
     } else {
@@ -268,7 +301,7 @@ public final class FencedLock implements Lock {
   /** Returns how many times this thread holds the lock in this mode, or zero after a loss. */
   public int getHoldCount() {
     Hold hold = currentHold();
-    if (hold == null || hold.count(mode) == 0) {
+    if (!awaitsUnlock(hold)) {
       return 0;
     }
 
@@ -295,9 +328,14 @@ public final class FencedLock implements Lock {
       throw new InterruptedException();
     }
 
-    if (!reenter()) {
-      startHold(acquireCall(options).await());
+    if (reenter()) {
+      return;
     }
+
+    if (!options.deadlineHasPassed()) {
+      releaseTakenGrant();
+    }
+    startHold(acquireCall(options).await());
   }
 
   private Call<LockHandle> acquireCall(LockOptions options) {
@@ -350,14 +388,14 @@ public final class FencedLock implements Lock {
   /** Makes a new grant this thread's hold, and enters it once. */
   private void startHold(LockHandle lock) {
     Owner owner = owner();
-    var hold = new Hold(lock, mode);
+    var hold = new Hold(lock, mode, options.leaseOrDefault());
     HOLDS.put(owner, hold);
+    hold.removal.thenRun(() -> HOLDS.remove(owner, hold));
     countEntry(hold);
 
     if (options.mayExpire()) {
-      // The thread may leave the lock to expire and never unlock it. Remove the hold when the lock
-      // is lost, or it would stay in HOLDS forever.
-      lock.onLost(reason -> HOLDS.remove(owner, hold));
+      // The thread may leave the lock to expire, and so never learn of the loss.
+      lock.onLost(hold::removeAfterLoss);
     }
   }
 
@@ -367,35 +405,51 @@ public final class FencedLock implements Lock {
   }
 
   /**
-   * Does nothing while the lock is held. After a loss, it ends the hold, starts to release a lock
-   * that was lost as {@link LostReason#TAKEN}, and throws {@link LockLostException}.
+   * Does nothing while the lock is held. After a loss, it ends the hold and throws {@link
+   * LockLostException}.
    */
   private void checkOrEnd(Hold hold) {
     try {
       hold.lock.check();
     } catch (LockLostException e) {
-      if (!hold.ended && e.reason() == LostReason.TAKEN) {
-        // After a stale token, the server still has the grant. A caller that unlocks only if
-        // isHeldByCurrentThread would leave the key blocked until the lease expires, so release it
-        // now.
-        //
-        // Release by token, not through the handle. Closing a released handle does nothing, so a
-        // later unlock would not report the loss.
-        calls.release(key, hold.lock.token()).start();
+      if (!hold.ended) {
+        endAfterLoss(hold, e.reason());
       }
-      end(hold);
       throw e;
     }
   }
 
   /**
-   * Ends a hold, so that it cannot be entered again. The lock is released separately: by the last
-   * {@link #unlock}, because the thread may use the resource until then, or earlier by {@link
-   * #checkOrEnd} if it was lost as {@link LostReason#TAKEN}.
+   * Ends a lost hold, so that it cannot be entered again. The last {@link #unlock} releases the
+   * lock, because the thread may use the resource until then.
    */
-  private void end(Hold hold) {
+  private void endAfterLoss(Hold hold, LostReason reason) {
     hold.ended = true;
-    HOLDS.remove(owner(), hold);
+    hold.mayKeepKey = reason == LostReason.TAKEN;
+    hold.removeAfterLoss(reason);
+
+    // The database rejects this grant's writes, so keeping the key would protect nothing.
+    if (hold.lock.wasRejectedByFence()) {
+      releaseEarly(hold);
+    }
+  }
+
+  /** Keeps a thread that is about to wait from queueing behind its own evicted grant. */
+  private void releaseTakenGrant() {
+    Hold hold = HOLDS.get(owner());
+    if (hold != null) {
+      releaseEarly(hold);
+    }
+  }
+
+  /** Starts to release a hold's grant before the last unlock, if the hold may keep its key. */
+  private void releaseEarly(Hold hold) {
+    if (hold.mayKeepKey) {
+      hold.mayKeepKey = false;
+      // Release by token, not through the handle. Closing a released handle does nothing, so a
+      // later unlock would not report the loss.
+      calls.release(key, hold.lock.token()).start();
+    }
   }
 
   /**
@@ -406,25 +460,37 @@ public final class FencedLock implements Lock {
    * the thread has learned of the loss.
    */
   private @Nullable Hold currentHold() {
-    Hold hold = lastEntered.get(Thread.currentThread());
-    return hold != null && !hold.ended ? hold : HOLDS.get(owner());
+    Hold entered = lastEntered.get(Thread.currentThread());
+    if (entered != null && !entered.ended) {
+      return entered;
+    }
+
+    Hold latest = HOLDS.get(owner());
+    return latest != null && !latest.ended ? latest : null;
   }
 
   /**
    * Returns the hold that the next unlock applies to: the current hold if it has an outstanding
-   * unlock in this instance's mode, or else a lost hold that still has one.
+   * unlock in this instance's mode, or else the latest lost hold that still has one.
    *
    * @throws IllegalMonitorStateException if neither exists
    */
   private Hold requireHold() {
     Hold hold = currentHold();
-    if (hold == null || hold.count(mode) == 0) {
+    if (!awaitsUnlock(hold)) {
+      hold = HOLDS.get(owner());
+    }
+    if (!awaitsUnlock(hold)) {
       hold = lastEntered.get(Thread.currentThread());
     }
-    if (hold == null || hold.count(mode) == 0) {
+    if (!awaitsUnlock(hold)) {
       throw new IllegalMonitorStateException("this thread does not hold lock \"" + key + "\"");
     }
     return hold;
+  }
+
+  private boolean awaitsUnlock(@Nullable Hold hold) {
+    return hold != null && hold.count(mode) > 0;
   }
 
   private Owner owner() {

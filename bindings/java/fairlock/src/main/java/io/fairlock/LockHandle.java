@@ -50,6 +50,8 @@ public final class LockHandle implements AutoCloseable {
    */
   private final Map<Object, Set<String>> claims = new WeakHashMap<>();
 
+  private volatile boolean rejectedByFence;
+
   private record Grant(String key, long token) {
     static Grant read(Value record) {
       return new Grant(record.field("key").text(), record.field("token").number());
@@ -233,7 +235,17 @@ public final class LockHandle implements AutoCloseable {
   @Nullable String explainFenceError(String dialect, String error) {
     Request request =
         request("lock.explain_fence_error").add("dialect", dialect).add("error", error);
-    return call(request).optional(Value::text);
+    try {
+      return call(request).optional(Value::text);
+    } catch (StaleTokenException e) {
+      rejectedByFence = true;
+      throw e;
+    }
+  }
+
+  /** Returns whether a fenced transaction of this lock has found its token stale. */
+  boolean wasRejectedByFence() {
+    return rejectedByFence;
   }
 
   /**

@@ -50,6 +50,9 @@ public final class LockOptions {
     }
   }
 
+  /** The lease that the native library requests if none is set. */
+  private static final Duration DEFAULT_LEASE = Duration.ofSeconds(30);
+
   private static final LockOptions DEFAULTS = new LockOptions(Map.of(), null, null);
 
   static final GrantMode EXCLUSIVE = DEFAULTS.grantMode();
@@ -208,6 +211,10 @@ public final class LockOptions {
     boolean renewedByDefault = !values.containsKey(Option.LEASE);
     boolean renewed = (Boolean) values.getOrDefault(Option.KEEP_ALIVE, renewedByDefault);
     return !renewed || values.containsKey(Option.MAX_HOLD);
+  }
+
+  Duration leaseOrDefault() {
+    return (Duration) values.getOrDefault(Option.LEASE, DEFAULT_LEASE);
   }
 
   Optional<Consumer<LostReason>> lossListener() {

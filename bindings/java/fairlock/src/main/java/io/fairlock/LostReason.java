@@ -6,7 +6,10 @@ public enum LostReason {
   EXPIRED,
   /** No server confirmed a renewal in time. */
   UNCONFIRMED,
-  /** The server or the fence rejects the token, as after a forced release or a split brain. */
+  /**
+   * The server or the fence rejects the token, as after an eviction, a forced release or a split
+   * brain. The key may stay held until the lock is released.
+   */
   TAKEN,
   /** The client of a leader was closed. The key stays held until the leader resigns. */
   CLOSED

@@ -18,6 +18,8 @@ import java.util.concurrent.TimeUnit;
 import org.junit.jupiter.api.AutoClose;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.integration.leader.event.OnGrantedEvent;
 import org.springframework.integration.support.leader.LockRegistryLeaderInitiator;
@@ -35,8 +37,9 @@ class LeaderInitiatorTest {
   @AutoClose final Server standby = startNode(1);
   @AutoClose final FairlockClient admin = FairlockClient.builder().servers(peers).build();
 
-  @Test
-  void forcedReleaseRevokesTheLeaderWhichCampaignsAgain() throws Exception {
+  @ParameterizedTest
+  @ValueSource(booleans = {false, true})
+  void revokedLeaderCampaignsAgain(boolean evict) throws Exception {
     try (var alpha = new Candidate();
         var beta = new Candidate()) {
       // A follower leaves the queue at every heartbeat, which could let alpha win again. Make the
@@ -45,7 +48,7 @@ class LeaderInitiatorTest {
       elect(alpha, beta);
 
       // The key passes to beta, and alpha learns of its loss.
-      admin.forceRelease(ROLE);
+      assertTrue(evict ? admin.evict(ROLE) : admin.forceRelease(ROLE));
       assertEquals("granted", beta.events.take());
       assertEquals("revoked", alpha.events.take());
       assertFalse(alpha.isLeader());
