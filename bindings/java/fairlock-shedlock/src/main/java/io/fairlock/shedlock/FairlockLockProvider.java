@@ -9,8 +9,9 @@ import java.time.Duration;
 import java.time.Instant;
 import java.util.Objects;
 import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.TimeUnit;
 import java.util.function.Supplier;
-import net.javacrumbs.shedlock.core.AbstractSimpleLock;
 import net.javacrumbs.shedlock.core.ClockProvider;
 import net.javacrumbs.shedlock.core.ExtensibleLockProvider;
 import net.javacrumbs.shedlock.core.LockConfiguration;
@@ -33,6 +34,10 @@ import net.javacrumbs.shedlock.support.LockException;
  * unlocking therefore replaces the lease with the rest of that time, and a failover can restart
  * that lease. If the client is closed or reaches no server, that unlock throws, and {@code
  * lockAtMostFor} applies.
+ *
+ * <p>An evicted task cannot extend its lock, but keeps its key until it unlocks or its lease ends.
+ * {@code lockAtLeastFor} still applies. If an extension has lengthened that, the provider releases
+ * the key at the end of that time, provided that the client is still open.
  *
  * <p>A {@code lockAtMostFor} above the server's {@code max_lease}, by default 24 hours, throws
  * {@link IllegalArgumentException}. Other failures of the client throw {@link LockException}.
@@ -101,7 +106,12 @@ public final class FairlockLockProvider implements ExtensibleLockProvider {
     return LockOptions.defaults().lease(duration);
   }
 
-  private final class Grant extends AbstractSimpleLock {
+  /**
+   * A task's lock. ShedLock's {@code AbstractSimpleLock} would refuse the unlock after a failed
+   * extension, but an evicted lock keeps its key until that call.
+   */
+  private final class Grant implements SimpleLock {
+    private final LockConfiguration configuration;
     private final LockHandle lock;
 
     /** When the minimum hold of the original grant ends. An extension does not change it. */
@@ -109,16 +119,21 @@ public final class FairlockLockProvider implements ExtensibleLockProvider {
 
     private final Runnable endTask;
 
+    /** False once this has been unlocked, or an extension has replaced it. */
+    private volatile boolean valid = true;
+
     Grant(LockConfiguration configuration, LockHandle lock, Instant minHoldEnd, Runnable endTask) {
-      super(configuration);
+      this.configuration = configuration;
       this.lock = lock;
       this.minHoldEnd = minHoldEnd;
       this.endTask = endTask;
     }
 
     @Override
-    protected void doUnlock() {
-      Instant until = lockConfiguration.getLockAtLeastUntil();
+    public void unlock() {
+      requireValid();
+
+      Instant until = configuration.getLockAtLeastUntil();
       var rest = Duration.between(ClockProvider.now(), until);
       boolean minHoldExtended = until.isAfter(minHoldEnd);
 
@@ -130,8 +145,7 @@ public final class FairlockLockProvider implements ExtensibleLockProvider {
         } else {
           lock.release();
         }
-      } catch (LockLostException e) {
-        // ShedLock ignores the unlock of a lock that has ended.
+        valid = false;
       } catch (FairlockException e) {
         throw new LockException(e);
       } finally {
@@ -140,14 +154,29 @@ public final class FairlockLockProvider implements ExtensibleLockProvider {
     }
 
     @Override
-    protected Optional<SimpleLock> doExtend(LockConfiguration extended) {
+    public Optional<SimpleLock> extend(Duration lockAtMostFor, Duration lockAtLeastFor) {
+      requireValid();
+      String name = configuration.getName();
+      var extended =
+          new LockConfiguration(ClockProvider.now(), name, lockAtMostFor, lockAtLeastFor);
+
       try {
-        if (!renew(extended.getLockAtMostFor())) {
+        if (!renew(lockAtMostFor)) {
+          // The task is still running, so only its unlock may release the key.
           return Optional.empty();
         }
-        return Optional.of(new Grant(extended, lock, minHoldEnd, endTask));
       } catch (FairlockException e) {
         throw new LockException(e);
+      }
+
+      valid = false;
+      return Optional.of(new Grant(extended, lock, minHoldEnd, endTask));
+    }
+
+    private void requireValid() {
+      if (!valid) {
+        throw new IllegalStateException(
+            "lock \"" + configuration.getName() + "\" has already been unlocked or extended");
       }
     }
 
@@ -157,8 +186,15 @@ public final class FairlockLockProvider implements ExtensibleLockProvider {
      */
     private void expireAfter(Duration delay) {
       long token = lock.detach();
-      LockHandle shortened = client.attach(lock.key(), token, lease(delay));
-      shortened.detach();
+      try {
+        LockHandle shortened = client.attach(lock.key(), token, lease(delay));
+        shortened.detach();
+      } catch (LockLostException e) {
+        // An evicted grant cannot be attached, but keeps its key. If the grant has ended instead,
+        // releasing its token has no effect.
+        CompletableFuture.delayedExecutor(delay.toNanos(), TimeUnit.NANOSECONDS, Runnable::run)
+            .execute(() -> client.async().release(lock.key(), token));
+      }
     }
 
     /** Renews the lock, and returns false if it is no longer held. */

@@ -25,6 +25,8 @@ import java.util.concurrent.atomic.AtomicInteger;
 import net.javacrumbs.shedlock.core.ClockProvider;
 import net.javacrumbs.shedlock.core.DefaultLockingTaskExecutor;
 import net.javacrumbs.shedlock.core.LockConfiguration;
+import net.javacrumbs.shedlock.core.LockExtender;
+import net.javacrumbs.shedlock.core.LockExtender.LockCanNotBeExtendedException;
 import net.javacrumbs.shedlock.core.SimpleLock;
 import net.javacrumbs.shedlock.support.LockException;
 import org.junit.jupiter.api.AfterEach;
@@ -157,7 +159,66 @@ class FairlockLockProviderTest {
     // This waits until the lease has expired.
     try (var next = other.lock("job")) {
       assertTrue(lock.extend(ofHours(1), ZERO).isEmpty());
+
+      // ShedLock still unlocks. The renewal would throw if that had released the next grant.
+      lock.unlock();
+      next.renew();
     }
+  }
+
+  @Test
+  void evictedTaskKeepsItsKeyUntilItEnds() {
+    var running = new AtomicInteger(1);
+    provider.trackTasks(() -> running::decrementAndGet);
+    Runnable task =
+        () -> {
+          other.evict("job");
+          assertThrows(
+              LockCanNotBeExtendedException.class,
+              () -> LockExtender.extendActiveLock(ofHours(1), ZERO));
+
+          // The task is still running.
+          assertTrue(client.tryLock("job").isEmpty());
+          assertEquals(1, running.get());
+        };
+
+    new DefaultLockingTaskExecutor(provider).executeWithLock(task, job(ofHours(1), ZERO));
+    assertFalse(other.locked("job"));
+    assertEquals(0, running.get());
+  }
+
+  @Test
+  void evictedTaskKeepsItsKeyForLockAtLeastFor() {
+    SimpleLock lock = lock(ofHours(1), ofMinutes(10));
+    other.evict("job");
+    assertTrue(lock.extend(ofHours(1), ofMinutes(20)).isEmpty());
+
+    lock.unlock();
+    assertMinutesLeft(10);
+  }
+
+  @Test
+  void evictedTaskKeepsItsKeyForAnExtendedLockAtLeastFor() throws Exception {
+    Instant earliestEnd = ClockProvider.now().plusSeconds(1);
+    SimpleLock lock = lock(ofHours(1), ZERO).extend(ofHours(1), ofSeconds(1)).orElseThrow();
+    other.evict("job");
+    lock.unlock();
+
+    // This would wait for an hour if the key were left to its lease.
+    other.lock("job").close();
+    assertFalse(Instant.now().isBefore(earliestEnd));
+  }
+
+  @Test
+  void lockIsInvalidOnceItIsExtendedOrUnlocked() {
+    SimpleLock original = lock(ofHours(1), ZERO);
+    SimpleLock extended = original.extend(ofHours(2), ZERO).orElseThrow();
+    assertThrows(IllegalStateException.class, original::unlock);
+    assertThrows(IllegalStateException.class, () -> original.extend(ofHours(1), ZERO));
+
+    extended.unlock();
+    assertThrows(IllegalStateException.class, extended::unlock);
+    assertThrows(IllegalStateException.class, () -> extended.extend(ofHours(1), ZERO));
   }
 
   @Test
