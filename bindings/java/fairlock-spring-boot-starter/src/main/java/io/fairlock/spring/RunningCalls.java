@@ -7,7 +7,11 @@ import java.util.Collections;
 import java.util.List;
 import java.util.Set;
 import java.util.WeakHashMap;
+import java.util.function.BooleanSupplier;
+import java.util.function.Predicate;
 import java.util.stream.Stream;
+import org.apache.commons.logging.Log;
+import org.apache.commons.logging.LogFactory;
 import org.jspecify.annotations.Nullable;
 import org.springframework.context.ApplicationListener;
 import org.springframework.context.SmartLifecycle;
@@ -25,8 +29,14 @@ import org.springframework.scheduling.concurrent.ExecutorConfigurationSupport;
  * <p>A call may still start if its parent is running, because the parent may need it to finish. The
  * parent is the enclosing call on the same thread, or the call that created the thread. The
  * shutdown itself is the parent of the calls from destroy methods.
+ *
+ * <p>{@link AwaitTermination} can postpone the refusals. The lifecycle phase then waits only for
+ * the calls that are running when it begins, and {@link #refuseAndDrain} waits for the others.
  */
 final class RunningCalls implements SmartLifecycle, ApplicationListener<ContextClosedEvent> {
+  /** A {@link System.Logger} would be silent, because a shutdown hook removes its handlers. */
+  private static final Log LOG = LogFactory.getLog("io.fairlock");
+
   private static final Duration POLL_INTERVAL = Duration.ofMillis(20);
 
   /** The set is weak, because an application may drop a lock of ShedLock and let it expire. */
@@ -40,15 +50,26 @@ final class RunningCalls implements SmartLifecycle, ApplicationListener<ContextC
   private volatile @Nullable Call shutdown;
 
   private volatile boolean running;
+  private volatile boolean refusalsPostponed;
 
   /** A call on the current thread. Closing it ends the call. */
   final class Call implements AutoCloseable {
     private final Thread thread = Thread.currentThread();
     private final @Nullable WeakReference<Call> parent = current.get();
 
+    /** Describes the call in the log. */
+    private final Object subject;
+
+    /** Whether the call had started, and was not waiting for its key, at the last stop. */
+    private volatile boolean ranAtStop;
+
     // This call's monitor guards both, so that an interrupt never reaches the locked method.
     private boolean waiting;
     private boolean cancelled;
+
+    private Call(Object subject) {
+      this.subject = subject;
+    }
 
     /** Acquires the lock, or throws {@link IllegalStateException} if a shutdown ends the wait. */
     void acquire(FencedLock lock, Duration maxWait) throws InterruptedException {
@@ -57,7 +78,7 @@ final class RunningCalls implements SmartLifecycle, ApplicationListener<ContextC
         lock.lockInterruptibly(maxWait);
       } catch (InterruptedException e) {
         if (isCancelled()) {
-          throw refusal();
+          throw logRefusal();
         }
         throw e;
       } finally {
@@ -100,9 +121,13 @@ final class RunningCalls implements SmartLifecycle, ApplicationListener<ContextC
       return cancelled;
     }
 
+    private synchronized void noteStop() {
+      ranAtStop = !waiting;
+    }
+
     private boolean mayStart() {
       Call stop = shutdown;
-      if (stop == null) {
+      if (stop == null || refusalsPostponed) {
         return true;
       }
 
@@ -117,27 +142,55 @@ final class RunningCalls implements SmartLifecycle, ApplicationListener<ContextC
     private boolean canFinish(Thread stoppingThread) {
       return thread != stoppingThread && thread.isAlive() && !isInSystemExit(thread);
     }
+
+    /** Returns the exception to throw. Spring hides those of scheduled jobs during a shutdown. */
+    private IllegalStateException logRefusal() {
+      LOG.warn(
+          ("did not start %s, because the application is shutting down; to let jobs finish, set"
+                  + " await-termination and await-termination-period under"
+                  + " spring.task.scheduling.shutdown or spring.task.execution.shutdown")
+              .formatted(subject));
+      return new IllegalStateException(
+          "the locked call was not started, because the application is shutting down");
+    }
   }
 
   /**
    * Notes that this thread starts a call.
    *
+   * @param subject describes the call if it is refused
    * @throws IllegalStateException if the shutdown would not wait for the call
    */
-  Call begin() {
-    var call = new Call();
+  Call begin(Object subject) {
+    var call = new Call(subject);
     if (!call.thread.isVirtual()) {
       return call;
     }
 
-    synchronized (calls) {
-      if (!call.mayStart()) {
-        throw refusal();
-      }
-      calls.add(call);
+    if (!admit(call)) {
+      throw call.logRefusal();
     }
     current.set(new WeakReference<>(call));
     return call;
+  }
+
+  /** Admits all calls, even after a stop, until {@link #refuseAndDrain}. */
+  void postponeRefusals() {
+    refusalsPostponed = true;
+  }
+
+  /**
+   * Starts the postponed refusals, and waits at most {@code timeout} for the remaining calls. Those
+   * that ran at the stop have already had that much time.
+   */
+  void refuseAndDrain(Duration timeout) {
+    refusalsPostponed = false;
+
+    Thread stoppingThread = Thread.currentThread();
+    long start = System.nanoTime();
+    BooleanSupplier timedOut =
+        () -> Duration.ofNanos(System.nanoTime() - start).compareTo(timeout) >= 0;
+    pollUntil(() -> drain(stoppingThread, call -> !call.ranAtStop) || timedOut.getAsBoolean());
   }
 
   @Override
@@ -148,25 +201,30 @@ final class RunningCalls implements SmartLifecycle, ApplicationListener<ContextC
 
   @Override
   public void stop() {
-    shutdown = new Call();
+    shutdown = new Call("the shutdown");
     current.set(new WeakReference<>(shutdown));
+    snapshot().forEach(Call::noteStop);
     running = false;
   }
 
-  /** Runs {@code callback} once no call is running. */
+  /** Runs {@code callback} once the calls that this phase waits for have ended. */
   @Override
   public void stop(Runnable callback) {
     stop();
 
     Thread stoppingThread = Thread.currentThread();
-    if (drain(stoppingThread)) {
+    Predicate<Call> isAwaited = refusalsPostponed ? call -> call.ranAtStop : _ -> true;
+    if (drain(stoppingThread, isAwaited)) {
       callback.run();
-    } else {
-      Thread.ofPlatform()
-          .name("fairlock-shutdown")
-          .daemon()
-          .start(() -> awaitDrained(stoppingThread, callback));
+      return;
     }
+
+    Runnable awaitDrained =
+        () -> {
+          pollUntil(() -> running || drain(stoppingThread, isAwaited));
+          callback.run();
+        };
+    Thread.ofPlatform().name("fairlock-shutdown").daemon().start(awaitDrained);
   }
 
   /** Admits the calls of destroy methods if another thread has already stopped the context. */
@@ -194,32 +252,38 @@ final class RunningCalls implements SmartLifecycle, ApplicationListener<ContextC
     return ExecutorConfigurationSupport.DEFAULT_PHASE;
   }
 
-  private void awaitDrained(Thread stoppingThread, Runnable callback) {
+  private boolean admit(Call call) {
+    synchronized (calls) {
+      return call.mayStart() && calls.add(call);
+    }
+  }
+
+  private static void pollUntil(BooleanSupplier condition) {
     try {
-      while (!running && !drain(stoppingThread)) {
+      while (!condition.getAsBoolean()) {
         Thread.sleep(POLL_INTERVAL);
       }
     } catch (InterruptedException e) {
       Thread.currentThread().interrupt();
     }
-    callback.run();
   }
 
-  /** Cancels the waits of calls that may not start, and returns whether no call remains. */
-  private boolean drain(Thread stoppingThread) {
-    List<Call> snapshot;
-    synchronized (calls) {
-      snapshot = List.copyOf(calls);
-    }
-
-    for (Call call : snapshot) {
+  /** Cancels the waits of calls that may not start, and returns whether no awaited call remains. */
+  private boolean drain(Thread stoppingThread, Predicate<Call> isAwaited) {
+    for (Call call : snapshot()) {
       if (!call.canFinish(stoppingThread)) {
         calls.remove(call);
       } else if (!call.mayStart()) {
         call.cancelWait();
       }
     }
-    return calls.isEmpty();
+    return snapshot().stream().noneMatch(isAwaited);
+  }
+
+  private List<Call> snapshot() {
+    synchronized (calls) {
+      return List.copyOf(calls);
+    }
   }
 
   /** {@link System#exit} blocks while the shutdown hooks run, and only the stack reveals it. */
@@ -227,10 +291,5 @@ final class RunningCalls implements SmartLifecycle, ApplicationListener<ContextC
     return Stream.of(thread.getStackTrace())
         .filter(frame -> frame.getClassName().equals(Runtime.class.getName()))
         .anyMatch(frame -> frame.getMethodName().equals("exit"));
-  }
-
-  private static IllegalStateException refusal() {
-    return new IllegalStateException(
-        "the locked call was not started, because the application is shutting down");
   }
 }

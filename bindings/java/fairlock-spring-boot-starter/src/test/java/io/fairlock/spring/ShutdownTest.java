@@ -11,10 +11,11 @@ import io.fairlock.FairlockClient;
 import io.fairlock.Server;
 import io.fairlock.shedlock.FairlockLockProvider;
 import jakarta.annotation.PreDestroy;
-import java.lang.ProcessBuilder.Redirect;
+import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.time.Instant;
+import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.atomic.AtomicInteger;
@@ -25,11 +26,15 @@ import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.AutoClose;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
+import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
 import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.context.annotation.Bean;
+import org.springframework.core.task.SimpleAsyncTaskExecutor;
+import org.springframework.scheduling.annotation.EnableScheduling;
 
 /**
  * Tests for which work a graceful shutdown waits. Spring's time limit is longer than the timeout of
@@ -74,6 +79,12 @@ class ShutdownTest {
     LockProvider lockProvider(FairlockClient client) {
       return new FairlockLockProvider(client);
     }
+  }
+
+  /** Makes Spring create its executors before the client, and so destroy them after it. */
+  @EnableScheduling
+  static class EarlyExecutors {
+    @Autowired List<SimpleAsyncTaskExecutor> executors;
   }
 
   @AfterEach
@@ -218,6 +229,85 @@ class ShutdownTest {
     context.close();
   }
 
+  @ParameterizedTest
+  @CsvSource({"scheduling, taskScheduler", "execution, applicationTaskExecutor"})
+  void awaitedJobMayMakeCalls(String kind, String executorName) throws Exception {
+    Jobs jobs = startAwaiting(kind);
+    var executor = context.getBean(executorName, SimpleAsyncTaskExecutor.class);
+    LockProvider provider = context.getBean(LockProvider.class);
+    var job =
+        executor.submit(() -> {
+          awaitPermission();
+          jobs.run("job", () -> {});
+          onVirtualThread(() -> jobs.run("forked", () -> {})).join();
+          provider.lock(job()).orElseThrow().unlock();
+        });
+    started.get();
+
+    // The job continues once Spring has stopped the lifecycles, and waits for the executor.
+    Thread closing = beginClose();
+    await(() -> !executor.isActive());
+    mayFinish.complete(null);
+
+    job.get();
+    closing.join();
+  }
+
+  @Test
+  void awaitedJobKeepsWaitingForItsKey() throws Exception {
+    Jobs jobs = startAwaiting("scheduling");
+    var scheduler = context.getBean("taskScheduler", SimpleAsyncTaskExecutor.class);
+    var held = other.lock("job");
+    var job = scheduler.submit(() -> jobs.run("job", () -> {}));
+    await(() -> other.waiters("job").count() == 1);
+
+    Thread closing = beginClose();
+    await(() -> !scheduler.isActive());
+    held.close();
+
+    job.get();
+    closing.join();
+  }
+
+  /** Spring does not wait for this thread, so the exit would end its call with the key held. */
+  @Test
+  void otherCallsFinishOrAreRefusedAfterTheAwaitedJobs() throws Exception {
+    Jobs jobs = startAwaiting("scheduling");
+    var scheduler = context.getBean("taskScheduler", SimpleAsyncTaskExecutor.class);
+    scheduler.execute(started::join);
+    Thread closing = beginClose();
+    await(() -> !scheduler.isActive());
+
+    // Two calls are admitted during Spring's wait. The one that gets its key ends that wait.
+    try (var held = other.lock("busy")) {
+      var waiting = onVirtualThread(() -> jobs.run("busy", () -> {}));
+      await(() -> waiting.isDone() || other.waiters("busy").count() == 1);
+      assertFalse(waiting.isDone());
+      var loop =
+          onVirtualThread(() -> {
+            jobs.run("job", this::work);
+            jobs.run("next", () -> {});
+          });
+
+      assertRefused(waiting);
+      assertFinishesBeforeClose(closing);
+      assertRefused(loop);
+    }
+  }
+
+  @Test
+  void runningCallFinishesBeforeSpringAwaitsItsJobs() throws Exception {
+    Jobs jobs = startAwaiting("scheduling");
+    var scheduler = context.getBean("taskScheduler", SimpleAsyncTaskExecutor.class);
+    Thread.startVirtualThread(() -> jobs.run("job", this::work));
+    started.get();
+
+    // No bean has been destroyed yet.
+    Thread closing = beginClose();
+    assertTrue(scheduler.isActive());
+    assertFinishesBeforeClose(closing);
+  }
+
   /** Runs in another JVM. */
   static class Exit {
     public static void main(String[] arguments) {
@@ -230,20 +320,54 @@ class ShutdownTest {
   }
 
   @Test
-  void ignoresACallThatExitsTheJvm() throws Exception {
+  void ignoresACallThatExitsTheJvm(@TempDir Path directory) throws Exception {
+    assertEquals(3, runJvm(Exit.class, directory.resolve("output")));
+  }
+
+  /** Runs in another JVM. Two calls are refused while the shutdown waits for a third. */
+  static class Refusals {
+    public static void main(String[] arguments) throws InterruptedException {
+      var context =
+          application(arguments[0], "logging.level.io.fairlock=warn").sources(Jobs.class).run();
+      var jobs = context.getBean(Jobs.class);
+      var client = context.getBean(FairlockClient.class);
+      var provider = context.getBean(LockProvider.class);
+
+      var refused = new CompletableFuture<Void>();
+      Thread.startVirtualThread(() -> jobs.run("busy", refused::join));
+      await(() -> client.locked("busy"));
+
+      onVirtualThread(() -> jobs.run("busy", () -> {}))
+          .exceptionallyCompose(_ -> onVirtualThread(() -> provider.lock(job())))
+          .whenComplete((_, _) -> refused.complete(null));
+      await(() -> client.waiters("busy").count() == 1);
+      System.exit(0);
+    }
+  }
+
+  /** This needs a real exit, because java.util.logging drops its handlers in a shutdown hook. */
+  @Test
+  void logsEveryRefusal(@TempDir Path directory) throws Exception {
+    Path output = directory.resolve("output");
+    assertEquals(0, runJvm(Refusals.class, output));
+
+    String log = Files.readString(output);
+    List<String> warnings = log.lines().filter(line -> line.contains("shutting down")).toList();
+    assertEquals(2, warnings.size(), log);
+    assertTrue(warnings.get(0).contains("Jobs.run"), log);
+    assertTrue(warnings.get(1).contains("ShedLock"), log);
+  }
+
+  /** Runs a program with the server's address as its argument, and returns its exit status. */
+  int runJvm(Class<?> program, Path output) throws Exception {
     String java = Path.of(System.getProperty("java.home"), "bin", "java").toString();
     String classPath = System.getProperty("java.class.path");
     var command =
         new ProcessBuilder(
-            java,
-            "-XX:TieredStopAtLevel=1",
-            "-cp",
-            classPath,
-            Exit.class.getName(),
-            server.address());
-    Process process = command.redirectErrorStream(true).redirectOutput(Redirect.DISCARD).start();
+            java, "-XX:TieredStopAtLevel=1", "-cp", classPath, program.getName(), server.address());
+    Process process = command.redirectErrorStream(true).redirectOutput(output.toFile()).start();
     try {
-      assertEquals(3, process.waitFor());
+      return process.waitFor();
     } finally {
       process.destroyForcibly();
     }
@@ -263,6 +387,21 @@ class ShutdownTest {
         application(server.address(), "spring.lifecycle.timeout-per-shutdown-phase=10m")
             .sources(Jobs.class)
             .sources(sources)
+            .registerShutdownHook(false)
+            .run();
+    return context.getBean(Jobs.class);
+  }
+
+  /** Starts an application in which Spring awaits the jobs of "scheduling" or "execution". */
+  Jobs startAwaiting(String kind) {
+    context =
+        application(
+                server.address(),
+                "spring.lifecycle.timeout-per-shutdown-phase=10m",
+                "spring.threads.virtual.enabled=true",
+                "spring.task." + kind + ".shutdown.await-termination=true",
+                "spring.task." + kind + ".shutdown.await-termination-period=10m")
+            .sources(EarlyExecutors.class, Jobs.class)
             .registerShutdownHook(false)
             .run();
     return context.getBean(Jobs.class);
