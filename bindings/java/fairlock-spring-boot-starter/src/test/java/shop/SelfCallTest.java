@@ -12,6 +12,7 @@ import jakarta.annotation.PostConstruct;
 import java.io.InputStream;
 import java.util.List;
 import java.util.Optional;
+import java.util.Properties;
 import java.util.concurrent.locks.Lock;
 import java.util.function.LongConsumer;
 import org.junit.jupiter.api.AutoClose;
@@ -27,6 +28,7 @@ import org.springframework.context.annotation.AnnotationConfigApplicationContext
 import org.springframework.core.NestedExceptionUtils;
 import org.springframework.core.convert.converter.Converter;
 import org.springframework.core.io.AbstractResource;
+import org.springframework.core.io.support.PropertiesLoaderSupport;
 import org.springframework.integration.support.locks.LockRegistry;
 
 /** Tests which calls of a {@link Locked} method from its own bean stop the application. */
@@ -54,10 +56,20 @@ class SelfCallTest {
         BesideUnusedClient.class,
         BesideDelegatedLambda.class,
         InTemplateMethod.class,
-        ThroughInheritedCaller.class
+        ThroughInheritedCaller.class,
+        InProtectedHook.class,
+        KotlinDefaultArgument.class,
+        KotlinLambda.class,
+        KotlinSuspending.class
       })
   void unlockedCallIsRefused(Class<?> bean) {
     assertTrue(refusal(bean).startsWith("@Locked cannot intercept the call of ship from "));
+  }
+
+  @Test
+  void protectedStepOfALibraryTemplateIsRefused() {
+    String message = refusal(InLibraryTemplate.class);
+    assertTrue(message.contains("from PropertiesLoaderSupport.mergeProperties"), message);
   }
 
   @Test
@@ -86,7 +98,12 @@ class SelfCallTest {
         UnusedInheritedCaller.class,
         UnusedLibrarySuperclass.class,
         UnderRegistry.class,
-        UnderPlainLock.class
+        UnderPlainLock.class,
+        ThroughProxyOrThis.class,
+        TemplateUnderAnnotation.class,
+        KotlinDefaultArgumentOnProxy.class,
+        KotlinLambdaUnderAnnotation.class,
+        KotlinLambdaUnderInterface.class
       })
   void correctBeanStartsAndHoldsTheKey(Class<? extends Runnable> bean) {
     wasHeld = null;
@@ -259,7 +276,41 @@ class SelfCallTest {
     }
   }
 
+  abstract static class Hooked implements Runnable {
+    protected void ship(long id) {}
+
+    @Override
+    public void run() {
+      ship(1);
+    }
+  }
+
+  static class InProtectedHook extends Hooked {
+    @Override
+    @Locked(key = "'order:' + #id")
+    protected void ship(long id) {
+      wasHeld = client.locked("order:" + id);
+    }
+  }
+
+  static class InLibraryTemplate extends PropertiesLoaderSupport {
+    @Override
+    @Locked(key = "'file'")
+    protected void loadProperties(Properties properties) {}
+  }
+
   // In these beans, the call reaches a proxy, or is never made.
+
+  /** The cast follows a load of {@code this}, but also applies to the other branch. */
+  static class ThroughProxyOrThis extends Orders {
+    @Autowired ObjectProvider<ThroughProxyOrThis> self;
+
+    @Override
+    public void run() {
+      ObjectProvider<?> proxy = self;
+      ((Orders) (proxy != null ? proxy.getObject() : this)).ship(1);
+    }
+  }
 
   static class ThroughProxy extends Orders {
     @Autowired ObjectProvider<ThroughProxy> self;
@@ -339,6 +390,14 @@ class SelfCallTest {
   }
 
   // These beans already hold the key.
+
+  static class TemplateUnderAnnotation extends InProtectedHook {
+    @Override
+    @Locked(key = "'order:1'")
+    public void run() {
+      super.run();
+    }
+  }
 
   static class UnderInterface extends Orders {
     @Autowired OrderLocks locks;
@@ -443,6 +502,74 @@ class SelfCallTest {
       } finally {
         lock.unlock();
       }
+    }
+  }
+
+  // These beans imitate Kotlin 2.4, which moves code into static methods that receive the bean.
+
+  abstract static class KotlinOrders extends Orders {
+    /** Supplies the default arguments of {@code ship}. */
+    static void ship$default(KotlinOrders self, long id, int mask, Object marker) {
+      self.ship(id);
+    }
+  }
+
+  static class KotlinDefaultArgument extends KotlinOrders {
+    @Override
+    public void run() {
+      // Kotlin casts this to the superclass. javac would omit that cast without the first one.
+      ship$default((KotlinOrders) (Object) this, 1, 0, null);
+    }
+  }
+
+  static class KotlinDefaultArgumentOnProxy extends KotlinOrders {
+    @Autowired ObjectProvider<KotlinDefaultArgumentOnProxy> self;
+
+    @Override
+    public void run() {
+      ship$default(self.getObject(), 1, 0, null);
+    }
+  }
+
+  static class KotlinLambda extends Orders {
+    @Override
+    public void run() {
+      Optional.of(1L).ifPresent(id -> run$lambda$0(this, id));
+    }
+
+    private static void run$lambda$0(KotlinLambda self, long id) {
+      self.ship(id);
+    }
+  }
+
+  static class KotlinLambdaUnderAnnotation extends KotlinLambda {
+    @Override
+    @Locked(key = "'order:1'")
+    public void run() {
+      super.run();
+    }
+  }
+
+  static class KotlinLambdaUnderInterface extends Orders {
+    @Autowired OrderLocks locks;
+
+    @Override
+    public void run() {
+      locks.withOrder(1, id -> run$lambda$0(this, id));
+    }
+
+    private static void run$lambda$0(KotlinLambdaUnderInterface self, long id) {
+      self.ship(id);
+    }
+  }
+
+  static class KotlinSuspending extends Warehouse {
+    public void work() {
+      work$suspendImpl(this);
+    }
+
+    static void work$suspendImpl(KotlinSuspending self) {
+      self.ship(1);
     }
   }
 }
