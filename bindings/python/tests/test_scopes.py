@@ -41,6 +41,8 @@ def test_lock_without_a_lease_renews_itself(client: fairlock.Client) -> None:
 
         # Wait for the renewal of "kept", which was acquired last.
         until(lambda: remaining_on_server("kept") > explicit.remaining + margin)
+        # The replies to the other renewals of its batch can still be in flight.
+        until(lambda: min(default.remaining, acquired.remaining) > explicit.remaining + margin)
 
         assert default.remaining > renewed
         assert acquired.remaining > renewed
