@@ -8,10 +8,15 @@ import functools
 import itertools
 import socket
 import subprocess
+import warnings
 from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
+import django
 import pytest
+import sqlalchemy as sa
+from django.conf import settings
+from django.db import connections
 
 import fairlock
 from holders import NAMESPACE, Reference, Worker
@@ -212,6 +217,40 @@ def lock(client, key):
 def autocommit():
     """The mode of a Python driver's connection, unless the test parametrizes it."""
     return False
+
+
+@pytest.fixture
+def alias(db):
+    """Add the database to Django's settings, with ATOMIC_REQUESTS, and return its alias."""
+    if not settings.configured:
+        settings.configure(ALLOWED_HOSTS=["*"], SECRET_KEY="test")
+        django.setup()
+
+    if db.dialect == "sqlite":
+        database = {"ENGINE": "django.db.backends.sqlite3", "NAME": db.path}
+    else:
+        url = sa.make_url(db.url)
+        database = {"ENGINE": f"django.db.backends.{db.dialect}", "NAME": url.database}
+        database |= {"HOST": url.host, "PORT": url.port, "USER": url.username}
+
+    # `configure_settings` fills in the defaults, but insists on a database named "default".
+    configured = connections.configure_settings({"default": database | {"ATOMIC_REQUESTS": True}})
+    connections.settings[db.dialect] = configured["default"]
+    yield db.dialect
+
+    connections[db.dialect].close()
+    del connections[db.dialect]
+    del connections.settings[db.dialect]
+
+
+@pytest.fixture
+def warned(monkeypatch):
+    """The list of warnings, as in a process that has issued none."""
+    monkeypatch.setattr("fairlock._atomic._warned", set())
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("ignore")
+        warnings.simplefilter("always", RuntimeWarning)
+        yield caught
 
 
 @pytest.fixture

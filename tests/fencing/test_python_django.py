@@ -6,13 +6,10 @@ import subprocess
 import sys
 import textwrap
 import threading
-import warnings
 
 import django
 import pytest
-import sqlalchemy as sa
 from asgiref.sync import sync_to_async
-from django.conf import settings
 from django.db import connections, transaction
 from django.http import HttpResponse
 from django.test import Client, TestCase, override_settings
@@ -37,63 +34,33 @@ from python_support import (
 TIMEOUT = 60
 
 
-@pytest.fixture
-def alias(db):
-    """Add the database to Django's settings, with ATOMIC_REQUESTS, and return its alias."""
-    if not settings.configured:
-        settings.configure(ALLOWED_HOSTS=["*"], SECRET_KEY="test")
-        django.setup()
-
-    if db.dialect == "sqlite":
-        database = {"ENGINE": "django.db.backends.sqlite3", "NAME": db.path}
-    else:
-        url = sa.make_url(db.url)
-        database = {"ENGINE": f"django.db.backends.{db.dialect}", "NAME": url.database}
-        database |= {"HOST": url.host, "PORT": url.port, "USER": url.username}
-
-    # `configure_settings` fills in the defaults, but insists on a database named "default".
-    configured = connections.configure_settings({"default": database | {"ATOMIC_REQUESTS": True}})
-    connections.settings[db.dialect] = configured["default"]
-    yield db.dialect
-
-    connections[db.dialect].close()
-    del connections[db.dialect]
-    del connections.settings[db.dialect]
-
-
 def post(view):
     """Send a request to a view through Django's handler, which applies ATOMIC_REQUESTS."""
     with override_settings(ROOT_URLCONF=(path("", view),)):
         return Client().post("/")
 
 
-@pytest.fixture
-def warned(monkeypatch):
-    """The list of warnings, as in a process that has issued none."""
-    monkeypatch.setattr("fairlock._atomic._warned", set())
-    with warnings.catch_warnings(record=True) as caught:
-        warnings.simplefilter("ignore")
-        warnings.simplefilter("always", RuntimeWarning)
-        yield caught
-
-
 @only_postgresql
 @with_control
-def test_atomic_requests_is_refused_and_warned_about(
-    db, alias, client, reference, key, warned, fenced
+def test_atomic_requests_loses_no_update(
+    db, alias, client, reference, key, warned, background, fenced
 ):
-    """The request's transaction commits after the release, so a successor reads too early."""
+    """The request's transaction commits after the block, and the successor must wait for that."""
     successor = reference()
-    balances = []
+    deposits = []
 
     def view(request):
         with client.lock(NAMESPACE + key) as lock:
             with fairlock.django.fenced(alias, lock) if fenced else transaction.atomic(alias):
                 deposit(connections[alias])
 
-        # With ATOMIC_REQUESTS, the deposit is still uncommitted here.
-        successor.lock(key)
-        balances.append(successor.load())
+        # With ATOMIC_REQUESTS, the deposit is still uncommitted here. Let the successor get as far
+        # as it can.
+        later = background(successor.deposit, key)
+        deposits.append(later)
+        wait_for(
+            lambda: later.done() or db.has_waiters() or client.inspect(NAMESPACE + key).waiters
+        )
         return HttpResponse()
 
     # The helper refuses the request's transaction, and its message names the remedy.
@@ -103,13 +70,11 @@ def test_atomic_requests_is_refused_and_warned_about(
         view = transaction.non_atomic_requests(alias)(view)
 
     post(view)
-    [balance] = balances
-    successor.save(balance)
-    successor.release()
+    [later] = deposits
+    later.result()
+    assert db.totals() == {"deposits": 2, "lost": 0}
 
-    assert db.totals() == {"deposits": 2, "lost": 0 if fenced else 1}
-
-    # In both cases, exactly one request released the lock inside its transaction.
+    # In both cases, exactly one request used the lock inside its transaction.
     [warning] = warned
     assert key in str(warning.message)
     assert "non_atomic_requests" in str(warning.message)

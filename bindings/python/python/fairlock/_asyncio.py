@@ -3,11 +3,12 @@
 from collections.abc import AsyncGenerator, Iterable
 from typing import TYPE_CHECKING, Self, Unpack
 
-from . import _convert, _native, _tracing
+from . import _convert, _kept, _native, _tracing
 from ._async_lock import AsyncLock, AsyncScope
 from ._base import BaseClient, BaseElection
 from ._decorator import Decorator
 from ._event_loop import run
+from ._kept_request import Request
 from ._options import (
     AcquireOptions,
     AttachOptions,
@@ -145,12 +146,14 @@ class AsyncClient(BaseClient):
 
     async def _acquire(self, keys: _convert.Keys, options: Options) -> AsyncLock:
         call = self._handle.acquire(keys, options, options.time_left(), should_log())
-        handle = await _tracing.acquire_async(run, call, keys, options)
+        runner = Request(self, keys, options).run_async if _kept.locks else run
+        handle = await _tracing.acquire_async(runner, call, keys, options)
         return AsyncLock(self, handle, options)._retain(options.on_lost)
 
     async def _try_acquire(self, keys: _convert.Keys, options: Options) -> AsyncLock | None:
         call = self._handle.try_acquire(keys, options, should_log())
-        handle = await _tracing.acquire_async(run, call, keys, options)
+        runner = Request(self, keys, options, is_try=True).run_async if _kept.locks else run
+        handle = await _tracing.acquire_async(runner, call, keys, options)
         if handle is None:
             return None
         return AsyncLock(self, handle, options)._retain(options.on_lost)

@@ -1,10 +1,10 @@
-"""Warns once for each place where a lock ends before a Django transaction commits."""
+"""Warns once for each place where a lock's use ends before a Django transaction commits."""
 
 import sys
 import warnings
 from types import FunctionType
 
-from . import _convert
+from . import _convert, _django_hooks
 from ._base import BaseLock
 
 # A place is the file and line at which the application uses a lock. Generated code can have any
@@ -12,17 +12,32 @@ from ._base import BaseLock
 MAX_PLACES = 100
 _warned: set[tuple[str, int]] = set()
 
+_RELEASE_PROBLEM = (
+    "is released before Django commits the enclosing transaction, which can lose updates"
+)
+_BLOCK_PROBLEM = (
+    f"{_RELEASE_PROBLEM}, unless its block writes and the key is kept until the commit, which "
+    "delays other holders"
+)
 
-def warn_in_transaction(lock: BaseLock, decorated: object = None) -> None:
-    """Warn if the caller is inside a Django transaction, which would commit after the release.
 
-    Call this where a lock is released, or where the block that will release it begins. `decorated`
-    is the application's function if the lock belongs to a decorator.
+def begin_block(lock: BaseLock, decorated: object = None) -> None:
+    """If Django is imported, watch its writes, and warn about a transaction around a new block.
+
+    `decorated` is the application's function if the lock belongs to a decorator.
     """
-    # Django imports this backend module for its first connection, so without the module there can
-    # be no transaction.
-    if "django.db.backends.base.base" not in sys.modules:
-        return
+    if _django_hooks.BACKEND_MODULE in sys.modules:
+        _django_hooks.install()
+        _warn_in_transaction(lock, decorated, _BLOCK_PROBLEM)
+
+
+def warn_about_release(lock: BaseLock) -> None:
+    """Warn if the application releases `lock` inside a Django transaction."""
+    if _django_hooks.BACKEND_MODULE in sys.modules:
+        _warn_in_transaction(lock, None, _RELEASE_PROBLEM)
+
+
+def _warn_in_transaction(lock: BaseLock, decorated: object, problem: str) -> None:
     # Permits of a semaphore are held concurrently, so they protect no data.
     is_permit = lock._limit is not None
     if is_permit or not _in_atomic_block():
@@ -35,9 +50,8 @@ def warn_in_transaction(lock: BaseLock, decorated: object = None) -> None:
     _warned.add((file, line))
 
     message = (
-        f"lock {_convert.describe(lock._handle.keys)} is released before Django commits the "
-        "enclosing transaction, which can lose updates; put atomic() inside the lock, and "
-        "exempt the view from ATOMIC_REQUESTS with @transaction.non_atomic_requests"
+        f"lock {_convert.describe(lock._handle.keys)} {problem}; put atomic() inside the lock, "
+        "and exempt the view from ATOMIC_REQUESTS with @transaction.non_atomic_requests"
     )
     warnings.warn_explicit(message, RuntimeWarning, file, line, module)
 
@@ -64,8 +78,5 @@ def _in_atomic_block() -> bool:
 
     Django's `TestCase` wraps each test in `atomic()`, and marks that block with `_from_testcase`.
     """
-    try:
-        connections = sys.modules["django.db"].connections.all(initialized_only=True)
-        return any(not block._from_testcase for db in connections for block in db.atomic_blocks)
-    except Exception:  # Django has no settings.
-        return False
+    connections = _django_hooks.connections()
+    return any(not block._from_testcase for db in connections for block in db.atomic_blocks)

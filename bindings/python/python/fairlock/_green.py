@@ -176,6 +176,15 @@ def hub_dispatcher_getter() -> Callable[[], Dispatcher] | None:
     return None
 
 
+def original(module: str, name: str) -> Any:
+    """Return `module.name`, which is in the standard library, as it was before monkey-patching."""
+    if get_original := _lookup("gevent.monkey", "get_original"):
+        return get_original(module, name)
+    if get_module := _lookup("eventlet.patcher", "original"):
+        return getattr(get_module(module), name)
+    return getattr(modules[module], name)
+
+
 def run[T](call: _native.Call[T], timeout: float | None = None) -> T:
     """Run `call`, blocking only the current greenlet or thread. An exception cancels the call.
 

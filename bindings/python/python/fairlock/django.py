@@ -1,9 +1,12 @@
 """Fenced transactions for Django.
 
-With or without this module, the client warns about a lock inside a Django transaction. The warning
-appears once for each line that locks, and at most 100 times. Callers of a utility that locks share
-its line, and so do class-based views that decorate `dispatch` or `as_view()`. If a warning points
-to a utility, check all of its callers.
+With or without this module, a block that writes in a transaction that outlasts it keeps its key
+until that transaction ends, for at most 5 seconds. See "Django" in docs/recipes.md.
+
+The client also warns about a lock inside a transaction. The warning appears once for each line that
+locks, and at most 100 times. Callers of a utility that locks share its line, and so do class-based
+views that decorate `dispatch` or `as_view()`. If a warning points to a utility, check all of its
+callers.
 """
 
 from collections.abc import Iterator
@@ -13,7 +16,7 @@ from typing import Protocol
 from django import db  # type: ignore[import-untyped, unused-ignore]
 from django.db import transaction  # type: ignore[import-untyped, unused-ignore]
 
-from . import _sql
+from . import _django_hooks, _sql
 from ._lock import Lock
 lazy from ._async_lock import AsyncLock
 
@@ -70,7 +73,11 @@ def fenced(using: str | _Connection, lock: Lock | AsyncLock) -> Iterator[None]:
 
     statements.once(alias, lambda: statements.claim(execute))
     try:
-        with transaction.atomic(alias, durable=True), statements.checked(execute):
+        with (
+            transaction.atomic(alias, durable=True),
+            _django_hooks.fencing(connection, lock),
+            statements.checked(execute),
+        ):
             if statements.needs_reset:
                 # Register this first, so that the block's own callbacks see a reset connection.
                 connection.on_commit(reset)
