@@ -46,9 +46,9 @@ class App:
         self.process = process
         self.url = url
 
-    def deposit(self, account):
-        """Deposit 1, and return the new balance."""
-        request = Request(f"{self.url}/accounts/{account}/deposit", DEPOSIT_BODY, JSON_HEADERS)
+    def deposit(self, account, action="deposit"):
+        """Deposit 1, or a bonus of 10, and return the new balance."""
+        request = Request(f"{self.url}/accounts/{account}/{action}", DEPOSIT_BODY, JSON_HEADERS)
         with urlopen(request) as response:
             return json.load(response)["balance"]
 
@@ -87,6 +87,18 @@ def test_concurrent_deposits_are_all_stored(db, app):
 
     assert sorted(balances) == list(range(1, count + 1))
     assert stored(db) == {"balance": count, "deposits": count}
+
+
+@pytest.mark.parametrize("framework", ["django"])
+def test_atomic_requests_loses_no_update(client, db, app):
+    """The view's transaction commits after its block, in several processes and threads."""
+    count = 100
+    with ThreadPoolExecutor(max_workers=6) as pool:
+        balances = pool.map(app.deposit, [1] * count, ["bonus"] * count)
+
+    assert sorted(balances) == [10 * number for number in range(1, count + 1)]
+    assert stored(db)["balance"] == 10 * count
+    assert not client.locked("account:1")
 
 
 @pytest.mark.parametrize("framework", ["express"])
@@ -187,15 +199,25 @@ def test_gevent_worker_serves_requests_while_others_wait(client, app):
         assert sorted(balances) == list(range(1, count + 1))
 
 
+# The recipe's handler without the commit inside its block.
+LATE_HANDLER = """
+@recipe.app.post("/accounts/{account}/late")
+async def late(account: int, session=recipe.Depends(recipe.get_session)):
+    async with recipe.client.lock(f"account:{account}"):
+        (await session.get_one(recipe.Account, account)).balance += 10
+"""
+
+
 # Each of two accounts receives a deposit of 1, or a bonus of 10. Both late commits come from the
 # same line, which is reported only once.
 @pytest.mark.parametrize(
     ("name", "action", "balance", "warnings"),
-    [("api", "deposit", 2, 0), ("late_commit", "bonus", 20, 1)],
+    [("api", "deposit", 2, 0), ("bonus", "bonus", 20, 0), ("bonus", "late", 20, 1)],
 )
 def test_fastapi_reports_only_a_late_commit(sandbox, client, db, name, action, balance, warnings):
     program = f"""
 import fairlock.sqlalchemy, uvicorn, {name} as recipe
+{LATE_HANDLER if action == "late" else ""}
 fairlock.sqlalchemy.warn_on_late_commit(recipe.engine)
 uvicorn.run(recipe.app, port={sandbox.ports[7430]})
 """
@@ -211,7 +233,7 @@ uvicorn.run(recipe.app, port={sandbox.ports[7430]})
     process.kill()
     _, log = process.communicate()
     assert log.count("released before SQLAlchemy committed") == warnings
-    assert log.count(f"{name}.py:") == warnings, "each warning names the recipe's line"
+    assert log.count("(<string>:") == warnings, "each warning names the handler's line"
 
 
 @pytest.mark.parametrize("framework", ["fastapi"])

@@ -54,7 +54,18 @@ async def deposit_async(request, account):
         return try_again(error)
 
 
+@require_POST
+def add_bonus(request, account):
+    with client.lock(f"account:{account}", wait=5):
+        row = Account.objects.using("default").get(id=account)
+        row.balance += 10
+        row.save()
+    # With ATOMIC_REQUESTS, the key stays held until the request's transaction has committed.
+    return JsonResponse({"balance": row.balance})
+
+
 urlpatterns = [
+    path("accounts/<int:account>/bonus", add_bonus),
     path("accounts/<int:account>/deposit", deposit),
     path("async/accounts/<int:account>/deposit", deposit_async),
 ]

@@ -1,4 +1,4 @@
-"""A mistake that loses updates, and the check that reports it. Run with: uvicorn late_commit:app"""
+"""An update without fencing, and the check for late commits. Run with: uvicorn bonus:app"""
 
 from typing import Annotated
 
@@ -16,11 +16,12 @@ fairlock.sqlalchemy.warn_on_late_commit(engine)
 async def get_session():
     async with AsyncSession(engine) as session:
         yield session
-        await session.commit()  # Too late: the next holder may have read the old balance.
+        await session.commit()  # This runs after the handler, too late for its lock.
 
 
 @app.post("/accounts/{account}/bonus")
 async def add_bonus(account: int, session: Annotated[AsyncSession, Depends(get_session)]):
+    await session.commit()  # Ends an earlier query's snapshot, and expires the loaded objects.
     async with client.lock(f"account:{account}", wait=30):
         (await session.get_one(Account, account)).balance += 10
-        # Missing: await session.commit()
+        await session.commit()  # The next holder must read the new balance.
