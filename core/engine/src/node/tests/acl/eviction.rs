@@ -21,6 +21,21 @@ fn start_with_clients() -> (Harness, SocketId, SocketId) {
     (server, app, root)
 }
 
+/// Sends `request` while the node defers requests for `millis`, and returns the replies.
+fn request_deferred(server: &mut Harness, client: SocketId, request: &str, millis: u64) -> String {
+    /// A token whose term, in the upper 32 bits, is far ahead of the node's.
+    const FUTURE_TOKEN: u64 = 1000 << 32;
+
+    // The node defers requests until it has written a term above that token.
+    server.stalled = Some(DiskQueue::Term);
+    login(server, &format!("seen={FUTURE_TOKEN} auth=root:pw"));
+    assert_eq!(server.request(client, request), "");
+
+    server.advance(millis);
+    server.resume_disk();
+    server.read(client)
+}
+
 #[test]
 fn evicted_grant_keeps_its_key_until_it_is_released() {
     let (mut server, app, root) = start_with_clients();
@@ -120,6 +135,33 @@ fn late_verification_of_the_remaining_time_evicts_nothing() {
 
     let reply = server.request(app, &format!("K k {token} 22"));
     assert!(reply.ends_with("K k stale"), "{reply}");
+}
+
+#[test]
+fn deferred_verification_neither_evicts_nor_extends() {
+    let (mut server, app, root) = start_with_clients();
+    let token = server.acquire(app, "A k 30 -");
+    server.advance(MAX_HOLD);
+
+    // The client has 20 s left, and its request waits for as long as an election takes.
+    let reply = request_deferred(&mut server, app, &format!("K k {token} 20"), 1500);
+    assert_eq!(reply, "K k ok");
+    assert_prefix(
+        &server.request(root, "I k"),
+        &format!("I k held {token} 18.5 "),
+    );
+}
+
+#[test]
+fn deferred_renewal_is_judged_by_its_arrival() {
+    for (age, expected) in [(MAX_HOLD - 1, "K k ok"), (MAX_HOLD, "K k stale")] {
+        let (mut server, app, _) = start_with_clients();
+        let token = server.acquire(app, "A k 30 -");
+        server.advance(age);
+
+        let reply = request_deferred(&mut server, app, &format!("K k {token} 30"), 1500);
+        assert!(reply.ends_with(expected), "{age}: {reply}");
+    }
 }
 
 #[test]
