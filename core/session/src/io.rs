@@ -163,7 +163,7 @@ pub enum Command {
     RenewLock { lock: LockId, lease: Option<Millis> },
     /// Waits until a lock of this session is no longer held: `Ended`.
     WaitLost { lock: LockId },
-    /// Releases any lock by token: `Confirmed` or `Stale`.
+    /// Releases any lock by token: `Confirmed`, `Outranked` or `Stale`.
     Release { key: Key, token: Token, force: bool },
     /// Releases the current grants of a key, ignoring minimum holds: `Confirmed` or `Stale`.
     ForceRelease { key: Key },
@@ -282,6 +282,8 @@ pub enum CallOutcome {
     Confirmed,
     /// The token did not hold the key.
     Stale,
+    /// The token was stale, but its outranked grant held the key until this release.
+    Outranked,
     /// How long the evicted grants can still hold their key, or `None` if there were none.
     Evicted(Option<Duration>),
     /// The lock is no longer held. If it was lost, the error describes the loss.

@@ -8,7 +8,7 @@ use super::group::ClientGroup;
 use super::handle::{ClientInner, Handle};
 use super::log::OnLog;
 use crate::net::{Address, Dialer};
-use fairlock_protocol::{Key, MemberChange, Token};
+use fairlock_protocol::{GrantState, Key, MemberChange, Token};
 #[cfg(doc)]
 use fairlock_session::ErrorKind;
 use fairlock_session::config::{ClientOptions, Env};
@@ -363,6 +363,25 @@ impl Client {
             .map(|key| Command::Release { key, token, force });
         Call::new(self.handle(), command, |outcome, _| {
             matches!(outcome, CallOutcome::Confirmed)
+        })
+    }
+
+    /// Like `release`, but returns the state of the grant that it has ended, if there was one:
+    /// `Held` or `Outranked`.
+    #[doc(hidden)]
+    pub fn release_with_state(
+        &self,
+        key: impl AsRef<[u8]>,
+        token: Token,
+    ) -> Call<Option<GrantState>> {
+        let force = false;
+        let command = self
+            .key(key)
+            .map(|key| Command::Release { key, token, force });
+        Call::new(self.handle(), command, |outcome, _| match outcome {
+            CallOutcome::Confirmed => Some(GrantState::Held),
+            CallOutcome::Outranked => Some(GrantState::Outranked),
+            _ => None,
         })
     }
 

@@ -1,4 +1,4 @@
-//! `fairlock renew` and `fairlock release`. For one key, both are silent on success.
+//! `fairlock renew` and `fairlock release`. For one held lock, both are silent on success.
 
 use super::bulk::{self, Results};
 use super::query::suggest_decoded_key;
@@ -7,7 +7,7 @@ use crate::exit::{self, Failure};
 use crate::text;
 use crate::values::KeyArg;
 use fairlock::__internal::Block;
-use fairlock::{Client, Token};
+use fairlock::{Client, GrantState, Token};
 
 pub(crate) fn renew(arguments: &RenewArgs) -> Result<u8, Failure> {
     let client = arguments.connection.client()?;
@@ -24,10 +24,22 @@ pub(crate) fn release(arguments: &ReleaseArgs) -> Result<u8, Failure> {
     };
 
     let held = match arguments.token {
-        Some(token) => client.release(key.bytes(), token).block()?,
+        Some(token) => release_token(&client, key, token)?,
         None => client.force_release(key.bytes()).block()?,
     };
     outcome(held, &client, key, arguments.token)
+}
+
+/// Returns whether the grant held its key until now. An evicted grant does, despite its stale token.
+fn release_token(client: &Client, key: &KeyArg, token: Token) -> Result<bool, Failure> {
+    let state = client.release_with_state(key.bytes(), token).block()?;
+    if state == Some(GrantState::Outranked) {
+        let key = text::key(key.bytes());
+        exit::report(format_args!(
+            "released lock {key} with token {token}, which had been evicted or outranked"
+        ));
+    }
+    Ok(state.is_some())
 }
 
 fn release_selected(client: &Client, arguments: &ReleaseArgs) -> Result<u8, Failure> {

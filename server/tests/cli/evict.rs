@@ -96,6 +96,24 @@ fn max_hold_frees_a_key_unaided() {
 }
 
 #[test]
+fn release_of_an_evicted_token_reports_that_it_freed_the_key() {
+    let server = Server::start();
+    let token = succeed(&server, "acquire --lease=1h k");
+    succeed(&server, "evict k");
+
+    let release = format!("release k {}", token.trim());
+    let report = expect_exit(&server, &release, 0);
+    assert!(
+        report.contains("released lock k") && report.contains("evicted"),
+        "{report}"
+    );
+    assert_eq!(server.state("k"), KeyState::FREE);
+
+    let report = expect_exit(&server, &release, exit::LOST);
+    assert!(report.contains("is not held"), "{report}");
+}
+
+#[test]
 fn holders_are_selected_by_token_or_prefix() {
     let server = Server::start();
     let first = succeed(&server, "acquire --lease=1h --shared x:doc");

@@ -21,6 +21,7 @@ const REPLIES: &[&str] = &[
     // Results of release, renew, attach and cancel.
     "R k ok",
     "R k stale #7",
+    "R k stale outranked=1 #7",
     "R k ok remaining=29.5 #7",
     "K k ok #7",
     "K k stale",

@@ -66,6 +66,8 @@ pub(crate) struct ReleaseOp {
     /// Until when the release waits for the remaining replies after a `stale`, because a later
     /// transmission may have overtaken the answered one.
     stale_deadline: Option<Timestamp>,
+    /// Whether a transmission has ended an outranked grant.
+    was_outranked: bool,
 }
 
 impl ReleaseOp {
@@ -222,6 +224,7 @@ impl ReleaseOp {
             force: false,
             resend: ResendPeriodically::new(now),
             stale_deadline: None,
+            was_outranked: false,
         }
     }
 
@@ -313,6 +316,7 @@ impl ReleaseOp {
         let result = match self.cause {
             ReleaseCause::Scope(_) if was_held => Ok(CallOutcome::Done),
             ReleaseCause::Scope(id) => Err(loss.unwrap_or_else(|| cx.taken_error(id, &self.key))),
+            ReleaseCause::Token if self.was_outranked => Ok(CallOutcome::Outranked),
             _ => Ok(CallOutcome::confirmed_if(was_held)),
         };
         cx.finish(exchange, result);
@@ -423,6 +427,9 @@ impl Operation for ReleaseOp {
             OpInput::Trigger(trigger) => self.deliver(trigger, exchange, cx),
             OpInput::Reply { reply, request, .. } => {
                 let ok = matches!(reply, Reply::Released { ok: true, .. });
+                if let Reply::Released { outranked, .. } = reply {
+                    self.was_outranked |= outranked;
+                }
                 self.handle_reply(ok, request, exchange, cx);
             }
             OpInput::Refused(error) => self.fail(error, LockState::ReleaseRefused, exchange, cx),

@@ -182,7 +182,13 @@ impl Model {
                 key, token, tag, ..
             } => {
                 let ok = self.release(&key.bytes(), token, now);
-                self.reply(socket, &Reply::Released { key, ok, tag });
+                let reply = Reply::Released {
+                    key,
+                    ok,
+                    outranked: false,
+                    tag,
+                };
+                self.reply(socket, &reply);
             }
             Request::Renew {
                 key,

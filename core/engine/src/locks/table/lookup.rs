@@ -197,6 +197,18 @@ impl LockTable {
         self.outranked.contains(slot.index())
     }
 
+    /// Returns whether `token` is an outranked grant of `key` that is neither released nor expired.
+    pub(crate) fn holds_outranked(&self, key: KeyRef<'_>, token: Token) -> bool {
+        // Every release asks, and usually no grant is outranked.
+        if self.outranked.first_from(0).is_none() {
+            return false;
+        }
+
+        self.grant_id(key, token).is_some_and(|grant| {
+            self.is_outranked(grant.slot) && self.requests[grant.slot].retained.is_none()
+        })
+    }
+
     /// Returns whether a new holder with `mode` is compatible with the holders of a lock.
     pub(in crate::locks) fn admits(&self, lock: LockSlot, mode: Mode) -> bool {
         self.holder_set(lock).admits(mode, self.holder_attributes())

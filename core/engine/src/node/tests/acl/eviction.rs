@@ -54,8 +54,10 @@ fn evicted_grant_keeps_its_key_until_it_is_released() {
     assert_eq!(server.request(app, &format!("K k {token} 30")), "K k stale");
     assert_eq!(server.request(app, &format!("D k {token} 30")), "D k stale");
     assert_eq!(server.read(root), "");
-    assert_eq!(server.request(app, &format!("R k {token}")), "R k stale");
+    let release = format!("R k {token}");
+    assert_eq!(server.request(app, &release), "R k stale outranked=1");
     assert!(token_in(&server.read(root)) > token);
+    assert_eq!(server.request(app, &release), "R k stale");
 
     assert_eq!(
         server.request(root, &format!("R k {token} evict=1")),
@@ -76,6 +78,17 @@ fn evicted_grant_ends_with_its_lease_or_min_hold() {
         server.advance(20);
         assert_prefix(&server.read(root), "A k ");
     }
+}
+
+#[test]
+fn only_the_first_release_of_a_retained_grant_reports_its_eviction() {
+    let (mut server, app, root) = start_with_clients();
+    let token = server.acquire(app, "A k 30 - min_hold=5");
+    server.request(root, &format!("R k {token} evict=1"));
+
+    let release = format!("R k {token}");
+    assert_eq!(server.request(root, &release), "R k stale outranked=1");
+    assert_eq!(server.request(root, &release), "R k stale");
 }
 
 #[test]
