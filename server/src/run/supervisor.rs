@@ -285,6 +285,7 @@ impl Supervisor {
         }
         RunEvent::Lost(match reason {
             LostReason::Expired | LostReason::Unconfirmed => Lost::Expiring,
+            _ if self.eviction().is_some() => Lost::Evicted,
             _ => Lost::Taken,
         })
     }
@@ -297,9 +298,12 @@ impl Supervisor {
 
     /// Describes a loss, and names an eviction if that caused it.
     fn explain(&self, reason: LostReason) -> &'static str {
-        let loss = self.lock.as_ref().and_then(|lock| lock.check().err());
-        let eviction = loss.and_then(|loss| loss.eviction());
-        eviction.unwrap_or(describe(reason))
+        self.eviction().unwrap_or(describe(reason))
+    }
+
+    /// Describes the eviction, if the lock is known to be lost by one.
+    fn eviction(&self) -> Option<&'static str> {
+        self.lock.as_ref()?.check().err()?.eviction()
     }
 
     /// Reports a loss by expiry, and names the option that ended the renewals, if one did.
@@ -423,7 +427,7 @@ impl Supervisor {
         match result {
             Ok(true) => Some(Released::Confirmed),
             Ok(false) => {
-                self.report_loss(describe(LostReason::Taken));
+                self.report_loss(self.explain(LostReason::Taken));
                 self.free_keys();
                 (self.keys_to_free == 0).then_some(Released::AlreadyLost)
             }

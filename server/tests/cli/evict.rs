@@ -64,6 +64,23 @@ fn evicted_job_does_not_overlap_its_successor() {
 }
 
 #[test]
+fn evicted_job_has_time_to_clean_up() {
+    // After a forced release, this lease would leave the job 0.5 s. The key is safe for over 5 s.
+    let server = Server::start();
+    let script =
+        "trap 'sleep 1; echo saved; exit 0' TERM; echo started; while :; do sleep 0.01; done";
+    let job = ["run", "--lease=8", "k", "--", "sh", "-c", script];
+    let mut holder = Process::start(server.fairlock(job));
+    assert_eq!(holder.line(), "started");
+
+    succeed(&server, "evict k");
+    let evicted = holder.wait();
+    assert!(evicted.out.contains("saved"), "{evicted:?}");
+    assert_eq!(evicted.code, exit::LOST, "{evicted:?}");
+    assert_eq!(server.state("k"), KeyState::FREE);
+}
+
+#[test]
 fn max_hold_frees_a_key_unaided() {
     let dir = TempDir::new("max-hold");
     let users = dir.write("users.toml", LIMITED_USER);
