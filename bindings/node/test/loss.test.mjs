@@ -25,6 +25,24 @@ async function takeAway(client, lock) {
   await rejection(lock.renew())
 }
 
+test('an own eviction has aborted the signal when it resolves, and keeps the key', async (t) => {
+  const client = newClient(t, server)
+  const key = newKey()
+
+  // The I/O thread races with the event loop, so one round proves little.
+  for (let round = 0; round < 100; round++) {
+    const lock = await client.acquire(key)
+    const signal = lock.lostSignal
+    await client.evict(key)
+    assert.equal(lock.held, false)
+    assert.match(signal.reason?.message, /it was evicted/)
+
+    assert.equal(await client.locked(key), true)
+    assert.equal(await lock.release(), false)
+  }
+  assert.equal(await client.locked(key), false)
+})
+
 test('an expired lock is not held at the next grant, and is reported once', async (t) => {
   const client = newClient(t, server)
   const key = newKey()

@@ -59,6 +59,11 @@ impl EvictOp {
         }
         cx.check_expiry(id);
         cx.lose_lock(id, LostReason::Taken);
+
+        // Bindings implement their loss listeners with waits, so those must complete first too.
+        while let Some(ended) = cx.locks.poll_event() {
+            cx.events.push_back(ended);
+        }
     }
 }
 

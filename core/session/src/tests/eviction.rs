@@ -86,6 +86,27 @@ fn own_eviction_loses_the_lock_but_leaves_its_release_to_the_holder() {
 }
 
 #[test]
+fn own_eviction_completes_after_the_waits_for_its_lock() {
+    let mut h = Harness::connected(&["a:1"]);
+    let lock = h.hold("k", LEASE_MS, true).lock;
+    let wait = h.submit(Command::WaitLost { lock });
+    let (eviction, slot, line) = evict_own_lock(&mut h);
+
+    // Bypass the harness, which does not record the order of the results.
+    let reply = format!("R k ok remaining=60 {}\n", tag(&line));
+    let connection = h.sockets[&slot].id;
+    h.session.handle_bytes(connection, reply.as_bytes(), h.now);
+
+    let mut completed = Vec::new();
+    while let Some(event) = h.session.poll_event() {
+        if let ClientEvent::Completed { call, .. } = event {
+            completed.push(call);
+        }
+    }
+    assert_eq!(completed, [wait, eviction]);
+}
+
+#[test]
 fn own_eviction_that_finds_no_grant_is_a_plain_loss() {
     let mut h = Harness::connected(&["a:1"]);
     let lock = h.hold("k", LEASE_MS, true).lock;
