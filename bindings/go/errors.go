@@ -43,8 +43,8 @@ const (
 	LostExpired LostReason = "expired"
 	// LostUnconfirmed means that no server confirmed a renewal in time.
 	LostUnconfirmed LostReason = "unconfirmed"
-	// LostTaken means that the server or the fence rejects the token, as after a forced release or
-	// a split brain.
+	// LostTaken means that the server or the fence rejects the token, as after an eviction, a
+	// forced release or a split brain. The key may stay held until the lock is released.
 	LostTaken LostReason = "taken"
 	// LostClosed means that a leader's client was closed. The key stays held until the leader
 	// resigns.
