@@ -28,6 +28,8 @@ async function takeAway(client, lock) {
 test('an own eviction has aborted the signal when it resolves, and keeps the key', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
+  // Without a subscriber, each loss would print a warning.
+  subscribeDuring(t, 'fairlock', () => {})
 
   // The I/O thread races with the event loop, so one round proves little.
   for (let round = 0; round < 100; round++) {
