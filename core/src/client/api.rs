@@ -240,10 +240,11 @@ impl Client {
 
     /// Evicts the current grants of `key`. Returns false if there are none.
     ///
-    /// Each holder loses its lock and cannot renew it, but its work is not interrupted. The key stays
-    /// held until the holder releases it or its lease ends, so a holder that stops in time never
-    /// overlaps its successor. A lock of this client is lost when the call returns. See "Eviction"
-    /// in `docs/semantics.md`. This needs the permissions of [`force_release`](Self::force_release).
+    /// Each holder loses its lock and cannot renew it, but its work is not interrupted. The key
+    /// stays held until the holder releases it or its lease ends, so a holder that stops in time
+    /// never overlaps its successor. A lock of this client is lost when the call returns. See
+    /// "Eviction" in `docs/semantics.md`. This needs the permissions of
+    /// [`force_release`](Self::force_release).
     ///
     /// # Errors
     ///
@@ -333,9 +334,9 @@ impl Client {
 
     /// Releases a lock by its token. Returns false if `token` does not hold `key`.
     ///
-    /// It also returns false for an evicted token, but frees its key. The lock may belong to another
-    /// client; see "Authorization" in `docs/semantics.md`. The request is retried for 5 s, even if
-    /// the call is cancelled.
+    /// It also returns false for an evicted token, but frees its key. The lock may belong to
+    /// another client; see "Authorization" in `docs/semantics.md`. The request is retried for 5 s,
+    /// even if the call is cancelled.
     ///
     /// # Errors
     ///

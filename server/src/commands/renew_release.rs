@@ -30,7 +30,8 @@ pub(crate) fn release(arguments: &ReleaseArgs) -> Result<u8, Failure> {
     outcome(held, &client, key, arguments.token)
 }
 
-/// Returns whether the grant held its key until now. An evicted grant does, despite its stale token.
+/// Returns whether the grant held its key until now, as an evicted one does despite its stale
+/// token.
 fn release_token(client: &Client, key: &KeyArg, token: Token) -> Result<bool, Failure> {
     let state = client.release_with_state(key.bytes(), token).block()?;
     if state == Some(GrantState::Outranked) {

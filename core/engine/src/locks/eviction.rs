@@ -96,7 +96,7 @@ impl Engine {
             return false;
         }
 
-        // A client verifies its locks after every reconnect, with a renewal that may extend nothing.
+        // A client verifies its locks after a reconnect, with a renewal that may extend nothing.
         let deadline = self.table.deadline(grant.slot);
         if renewal.deadline() <= deadline {
             return false;
