@@ -44,7 +44,10 @@ pub(crate) fn run() -> Result<u8, Failure> {
 }
 
 fn hash_error(error: io::Error) -> Failure {
-    Failure::other(format_args!("cannot hash the password: {error}"))
+    match error.kind() {
+        io::ErrorKind::InvalidInput => Failure::usage(format_args!("password {error}")),
+        _ => Failure::other(format_args!("cannot hash the password: {error}")),
+    }
 }
 
 fn read_error(error: io::Error) -> Failure {

@@ -1,7 +1,7 @@
 //! The secrets, users and TLS configurations of a server, and their reloading.
 
 use super::error::{ServerError, SettingError};
-use super::settings::Settings;
+use super::settings::{Settings, check_secret};
 use super::tls::{PeerAlpn, TlsFiles};
 use super::users::{self, ServerSecrets};
 use crate::net::tls::{Acceptor, Connector};
@@ -352,6 +352,11 @@ fn read_secrets(source: &Source) -> Result<Vec<Secret>, ServerError> {
     let secrets = source
         .read_secrets()
         .map_err(|error| secret_file_error(source.path(), error))?;
+
+    for secret in &secrets {
+        check_secret(secret.as_bytes())
+            .map_err(|problem| secret_file_error(source.path(), format!("a line {problem}")))?;
+    }
     Ok(secrets.into_iter().map(Secret::new).collect())
 }
 

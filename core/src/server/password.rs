@@ -1,6 +1,7 @@
 //! Argon2 password hashes. Verification takes milliseconds, so it runs on worker threads.
 
 use super::command::{CommandSender, DriverCommand};
+use super::settings::check_secret;
 use argon2::password_hash::phc::PasswordHash;
 use argon2::password_hash::{PasswordHasher, PasswordVerifier};
 use argon2::{Algorithm, Argon2, Params};
@@ -20,8 +21,11 @@ const MAX_COST: u64 = 1 << 20;
 ///
 /// # Errors
 ///
-/// Fails if the system's random number generator fails.
+/// Fails with `InvalidInput` for a placeholder or a hash, which a server could not recognize once
+/// it is hashed. Also fails if the system's random number generator fails.
 pub fn hash_secret(secret: &[u8]) -> io::Result<String> {
+    check_secret(secret).map_err(|problem| io::Error::new(io::ErrorKind::InvalidInput, problem))?;
+
     let mut salt = [0; 16];
     getrandom::fill(&mut salt)?;
 

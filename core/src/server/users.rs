@@ -2,7 +2,7 @@
 
 use super::error::ServerError;
 use super::password::{validate_hash, verify};
-use super::settings::{ByteSize, SettingValue};
+use super::settings::{ByteSize, SettingValue, check_secret};
 use crate::secret_file::Source;
 use fairlock_engine::acl::{Credential, Permission, User};
 use fairlock_engine::secret::Secret;
@@ -204,6 +204,8 @@ impl UserEntry {
             let message = format!("secret must be a string of 1 to {max} bytes");
             return Err(self.error(field, message));
         }
+        check_secret(value.as_bytes())
+            .map_err(|problem| self.error(field, format!("secret {problem}")))?;
         Ok(Credential::Password(Secret::new(value)))
     }
 
@@ -516,6 +518,12 @@ mod tests {
                 3,
                 "Argon2",
             ),
+            (
+                &good.replace("\"sesame\"", "[\"sesame\", \"${sesame}\"]"),
+                3,
+                "user a: secret looks like a placeholder",
+            ),
+            (&good.replace("sesame", hash), 3, "under `secret_hash`"),
             (&twice, 7, "user i: same secret as user h"),
             (
                 &good.replace("sesame", "server"),

@@ -47,6 +47,13 @@ fn invalid_file_revokes_nothing_and_blocks_no_other_reload() {
         ("secret", "", "between 1 and 512"),
         // A second secret that equals a user's login.
         ("secret", "old\n\na:of-a", "login of user a"),
+        // A template that was not filled in, in each file.
+        ("secret", "${SECRET}", "a line looks like a placeholder"),
+        (
+            "users",
+            &user("a", &[], &[]).replace("of-a", "${PASSWORD}"),
+            "secret looks like a placeholder",
+        ),
         // Only whitespace, in each file.
         ("users", " \n", "file is empty"),
         ("secret", " \n", "between 1 and 512"),

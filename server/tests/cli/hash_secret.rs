@@ -76,6 +76,16 @@ fn hash_secret_reads_stdin() {
         );
     }
 
+    // A server could not recognize these mistakes once they are hashed.
+    for (input, problem) in [
+        ("${PASSWORD}\n", "placeholder"),
+        (&hash("sesame").out, "password hash"),
+    ] {
+        let refused = hash(input);
+        assert_eq!((refused.code, refused.out.as_str()), (exit::USAGE, ""));
+        assert!(refused.err.contains(problem), "{refused:?}");
+    }
+
     // An argument would appear in the process list.
     assert_eq!(
         outcome(fairlock(["hash-secret", "sesame"])).code,

@@ -28,6 +28,7 @@ fn invalid_config_fails_without_creating_data() {
     check_unreadable_users_file(&dir);
     check_users_file(&dir);
     check_secret_files(&dir);
+    check_placeholders_and_hashes(&dir);
     check_listen_address(&dir);
 }
 
@@ -236,6 +237,25 @@ fn check_secret_files(dir: &TempDir) {
     let arguments = [&["--cluster-secret-file", &missing][..], &IN_CLUSTER].concat();
     let fragments = ["secret file", &missing, "No such file"];
     assert_refused(dir, &arguments, exit::FAILED, &fragments);
+}
+
+fn check_placeholders_and_hashes(dir: &TempDir) {
+    let placeholder = format!("${{{PASSWORD}}}");
+    let hash = format!("$argon2id$v=19$m=8,t=1,p=1$c2FsdHNhbHQ${PASSWORD}");
+
+    for (secret, remedy) in [(placeholder, "openssl rand"), (hash, "`secret_hash`")] {
+        for name in ["secret", "cluster_secret", "admin_secret"] {
+            let config = dir.write("fairlock.toml", &format!("{name} = {secret:?}"));
+            let fragments = [&config, name, remedy];
+            assert_refused(dir, &["--config", &config], exit::USAGE, &fragments);
+
+            // A node accepts every line of a file, and not only the first.
+            let file = dir.write("secret", &format!("0123456789abcdef\n\n{secret}\n"));
+            let option = format!("--{}-file={file}", name.replace('_', "-"));
+            let arguments = [&[option.as_str(), "--admin=127.0.0.1:0"][..], &IN_CLUSTER].concat();
+            assert_refused(dir, &arguments, exit::FAILED, &[&file, remedy]);
+        }
+    }
 }
 
 fn check_listen_address(dir: &TempDir) {
