@@ -72,6 +72,7 @@ updates:
     directories:
       - /
       - /.github/actions/setup
+      - /.github/actions/setup-publish
     schedule:
       interval: monthly
     groups:

@@ -1,4 +1,7 @@
-"""Runs packaging/publish in a tagged clone, with registries in a private network namespace."""
+"""Runs packaging/publish in a tagged clone, with registries in a private network namespace.
+
+The script has only the programs that the release workflow's job gives it.
+"""
 
 import hashlib
 import json
@@ -18,6 +21,7 @@ from typing import NamedTuple
 import pytest
 
 from conftest import ROOT, only, run
+from publish_job import write_programs
 
 CLONE = Path(os.environ["RELEASE_CLONE"])
 VERSION = re.search(r'^version = "(.*)"', (ROOT / "Cargo.toml").read_text(), re.M)[1]
@@ -35,9 +39,9 @@ START_TIMEOUT = 120
 IMAGE = f"{OCI}/owner/fairlock"
 PLATFORMS = re.findall(r"@fairlock/([\w-]+)", (ROOT / "bindings/node/lib/native.js").read_text())
 
-# No registry for Cargo or Maven runs locally, so these fake programs only record the uploads. The
-# upload of NAME fails if the file refuse-NAME exists. Like the real command, `cargo info` downloads
-# the crate.
+# GitHub and the registries for Cargo and Maven do not run locally, so these fake programs only
+# record the uploads. The upload of NAME fails if the file refuse-NAME exists. Like the real
+# command, `cargo info` downloads the crate.
 RECORDERS = {
     "cargo": """
         if [ "$1" = info ]; then
@@ -52,10 +56,23 @@ RECORDERS = {
     "curl": """
         # The requests to Maven's publisher API. The eighth argument of an upload is its bundle.
         case $* in
+        --version) echo curl 8.18.0 ;;
         */published*) ! grep -qx jars "$WORK/uploads" || echo '{"published":true}' ;;
         */upload*USER_MANAGED*) cp "${8#bundle=@}" "$WORK" && echo ID ;;
         */status*) [ -e "$WORK/refuse-jars" ] && echo '"FAILED"' || echo '"VALIDATED"' ;;
         */deployment/ID*) echo jars >>"$WORK/uploads" ;;
+        *) exit 1 ;;
+        esac
+    """,
+    "gh": """
+        [ "$1" != --version ] || { echo gh version 2.97.0; exit; }
+        [ ! -e "$WORK/refuse-github" ] || { echo "HTTP 401: Bad credentials" >&2; exit 1; }
+        case $2 in
+        list) ;;
+        view) [ -d "$WORK/github" ] ;;
+        create) mkdir "$WORK/github" && touch "$WORK/github/draft" ;;
+        upload) shift 4 && cp "$@" "$WORK/github" ;;
+        edit) rm -f "$WORK/github/draft" ;;
         *) exit 1 ;;
         esac
     """,
@@ -154,7 +171,7 @@ def home(assembled, empty_directory, tmp_path, monkeypatch):
 
 @pytest.fixture(autouse=True)
 def recorders(home, tmp_path, monkeypatch):
-    """Put the fake `cargo` and `curl` first on PATH."""
+    """Put the fake programs first on PATH."""
     Path("uploads").touch()
     Path("crates").mkdir()
     Path("bin").mkdir()
@@ -214,9 +231,17 @@ def registries(home):
         yield
 
 
+def publish_command():
+    """Return the command that runs packaging/publish with the programs of the workflow's job."""
+    programs = Path("job-bin").absolute()
+    shutil.rmtree(programs, ignore_errors=True)
+    write_programs(Path("checkout"), programs)
+    return ["env", f"PATH={programs}", Path("checkout/packaging/publish").absolute()]
+
+
 def publish(*steps, code=0):
     """Run the given steps of packaging/publish, or by default all of them."""
-    return run(Path("checkout/packaging/publish").absolute(), "dist", *steps, code=code)
+    return run(*publish_command(), "dist", *steps, code=code)
 
 
 def recorded():
@@ -287,6 +312,7 @@ def test_interrupted_release_continues(dist):
     assert len(recorded()) == len(list(dist.glob("*.crate"))) - 1
     assert not os.listdir("pypi")
     assert not go_tag()
+    assert not Path("github").exists()
 
     # Publish an arbitrary platform, as if the next attempt had stopped among the npm packages.
     run("npm", "publish", dist / f"fairlock-{PLATFORMS[1]}-{VERSION}.tgz")
@@ -308,6 +334,7 @@ def test_interrupted_release_continues(dist):
     assert set(os.listdir("pypi")) == {only(dist, "*.whl").name, f"fairlock-{VERSION}.tar.gz"}
     check_image_and_chart()
     check_go_tag()
+    assert set(os.listdir("github")) == set(os.listdir(dist))
 
     # The main npm package comes after those of the platforms, on which it depends.
     assert npm_time("fairlock") > max(npm_time(f"@fairlock%2f{name}") for name in PLATFORMS)
@@ -317,6 +344,16 @@ def test_interrupted_release_continues(dist):
     publish()
     assert recorded() == uploads
     assert go_tag() == tag
+
+
+def test_tool_check_names_every_gap_of_the_job(dist):
+    run(*publish_command(), "--check-tools")
+
+    # The job installs none of its tools.
+    Path("checkout/.github/actions/setup-publish/action.yml").write_text("")
+    output = run(*publish_command(), "--check-tools", code=1)
+    for program in ("cargo", "node", "npm", "python3", "twine"):
+        assert re.search(rf"needs {program} [\d.]+ or later", output), program
 
 
 def test_kubernetes_guide_ignores_a_later_chart(dist):
@@ -349,8 +386,9 @@ def test_twine_receives_attestations_but_uploads_no_extra_files(dist):
     # Valid ones are not uploaded as files of their own.
     for file in files:
         Path(f"{file}.publish.attestation").write_text("{}")
-    publish("wheels")
+    publish("wheels", "github")
     assert len(os.listdir("pypi")) == len(files)
+    assert not list(Path("github").glob("*.attestation"))
 
 
 # The main package, and an arbitrary one of the platform packages.
@@ -399,6 +437,12 @@ FAULTS = {
     "checksum": Fault(f"echo >>dist/fairlock-go-{VERSION}.tar.gz", "FAILED"),
     "platform": Fault(f"rm dist/*darwin-x64* && {UPDATE_SUMS}", "lacks the platform darwin-x64"),
     "key": Fault("gpgconf --kill all && rm -r .gnupg", "secret key"),
+    "python": Fault("echo 3.14 >checkout/.python-version", "the step verify needs python3"),
+    "wheel": Fault(
+        f"mv dist/*.whl dist/fairlock-{VERSION}-cp315-abi3-win_amd64.whl && {UPDATE_SUMS}",
+        "No matching distribution",
+    ),
+    "github": Fault("touch refuse-github", "Bad credentials"),
     "jars": Fault("touch refuse-jars", "did not accept the jars"),
     "image": Fault(f"rm dist/*image*aarch64* && {UPDATE_SUMS}", "aarch64.tar.gz: No such file"),
     "chart": Fault(
@@ -416,7 +460,7 @@ FAULTS = {
 def test_failed_check_publishes_nothing(dist, fault):
     run("sh", "-ec", FAULTS[fault].command)
     # The exit code depends on the program that fails, so `!` accepts any failure.
-    output = run("sh", "-c", "! checkout/packaging/publish dist")
+    output = run("sh", "-c", '! "$@"', "sh", *publish_command(), "dist")
     assert FAULTS[fault].error in output
     if fault == "text":
         # The edit would also fail the next check, so the script must have stopped before that.
@@ -427,3 +471,4 @@ def test_failed_check_publishes_nothing(dist, fault):
     assert not Path("oci").exists()
     assert not recorded()
     assert not go_tag()
+    assert not Path("github").exists()
