@@ -154,13 +154,13 @@ func TestDialFunctionCarriesTLSWithClientCertificate(t *testing.T) {
 	wantError(t, certified.Connect(t.Context()), nil)
 }
 
-func TestHandshakeWithNodeUsesX25519(t *testing.T) {
+func TestHandshakeWithNodeIsPostQuantum(t *testing.T) {
 	t.Parallel()
 	cert := newCertificate(t)
 	server := fairlocktest.Start(t, "--tls-cert", cert.file, "--tls-key", cert.keyFile)
 
 	verify := func(state tls.ConnectionState) error {
-		if state.HelloRetryRequest || state.CurveID != tls.X25519 {
+		if state.HelloRetryRequest || state.CurveID != tls.X25519MLKEM768 {
 			return fmt.Errorf("got %v, retried: %t", state.CurveID, state.HelloRetryRequest)
 		}
 		return nil

@@ -202,10 +202,6 @@ func loadTLS(base *tls.Config, s settings) (*tls.Config, error) {
 	if config.ServerName == "" {
 		config.ServerName = s.serverName
 	}
-	if len(config.CurvePreferences) == 0 {
-		// A node selects P-384 whenever it is offered. That takes most of a handshake's time.
-		config.CurvePreferences = []tls.CurveID{tls.X25519MLKEM768, tls.X25519, tls.CurveP256}
-	}
 
 	if s.caFile != "" && config.RootCAs == nil {
 		pem, err := readPEM(s.caFile)

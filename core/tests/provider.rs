@@ -1,5 +1,5 @@
 //! The choice of the rustls crypto provider. A process can install only one, so this test has its
-//! own executable. `tests/run provider` also runs it without the `ring` feature.
+//! own executable. `tests/run provider` also runs it without the `aws-lc-rs` feature.
 
 use fairlock::{Client, ErrorKind};
 use rustls::crypto::CryptoProvider;
@@ -14,18 +14,17 @@ fn build_error() -> String {
 #[test]
 fn application_chooses_the_provider() {
     // With a fallback provider, the build gets as far as reading the CA file.
-    let expected = match cfg!(feature = "ring") {
+    let expected = match cfg!(feature = "aws-lc-rs") {
         true => "missing.pem",
-        false => "call `CryptoProvider::install_default` first, or enable fairlock's `ring`",
+        false => "call `CryptoProvider::install_default` first, or enable fairlock's `aws-lc-rs`",
     };
     let error = build_error();
     assert!(error.contains(expected), "{error}");
 
     // An installed provider takes precedence, as the error about this one shows.
-    #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
     let unusable = CryptoProvider {
         cipher_suites: Vec::new(),
-        ..rustls::crypto::ring::default_provider()
+        ..rustls::crypto::aws_lc_rs::default_provider()
     };
     unusable.install_default().expect("fairlock installs none");
     let error = build_error();

@@ -112,7 +112,7 @@ class WithTls(Fairlock):
     def prepare(self, index: int) -> None:
         command = [
             *("openssl", "req", "-x509", "-nodes", "-subj", "/CN=fairlock"),
-            *("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256"),
+            *("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-384"),
             *("-addext", "basicConstraints=CA:FALSE", "-addext", f"subjectAltName=IP:{HOST}"),
             *("-keyout", "key.pem", "-out", "cert.pem"),
         ]

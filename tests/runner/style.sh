@@ -36,7 +36,7 @@ lint_go() {
         go -C bindings/go vet "$PWD/tests/busy/drivers/driver.go"
 }
 
-# Only the `ring` feature may add a crypto provider to an application.
+# Only the `aws-lc-rs` feature may add a crypto provider to an application.
 no_forced_provider() {
     local crates
     crates=$(cargo tree -p fairlock --features raft --edges normal --prefix none) || return

@@ -169,7 +169,7 @@ suite_packages() {
 }
 
 suite_publish() { tests/packaging/release/run publish; }
-# The workspace's tests have the `ring` feature, and this test needs a build of its own without it.
+# The workspace's tests have the `aws-lc-rs` feature, and this test needs a build without it.
 suite_provider() { cargo test -p fairlock --test provider; }
 suite_cross_check() { tests/packaging/cross/run check; }
 suite_sources() { tests/packaging/release/run sources; }

@@ -913,7 +913,7 @@ impl ClientBuilder {
 /// TLS options. Changed files are read again for new connections.
 ///
 /// TLS uses the process's default rustls `CryptoProvider`. Install one before you build the client,
-/// or enable the `ring` feature.
+/// or enable the `aws-lc-rs` feature.
 #[cfg(feature = "tls")]
 impl ClientBuilder {
     /// Enables or disables TLS.

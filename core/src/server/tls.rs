@@ -6,7 +6,7 @@ use super::settings::Settings;
 use crate::net::Address;
 use crate::net::tls::{
     Acceptor, Alpn, ClientFiles, ClientTls, ClientVerification, ConfigError, Connector,
-    IdentityFiles, ServerFiles, describe_server_error, resolve_file,
+    IdentityFiles, ServerFiles, describe_server_error, resolve_file, run_handshake,
 };
 use crate::reload::Reloader;
 use crate::secret_file::Source;
@@ -268,7 +268,9 @@ async fn answer(
 ) -> ConnectOutcome {
     // A client could otherwise keep one poll busy with a long stream of records.
     hello.io.limit_reads(Some(READ_TURN));
-    match hello.into_stream(acceptor.config()).into_fallible().await {
+    let config = acceptor.config();
+    let start = || hello.into_stream(config.clone()).into_fallible();
+    match run_handshake(config.crypto_provider(), start).await {
         Ok(stream) => ConnectOutcome::Connected(Box::pin(stream)),
         Err((error, socket)) => rejected(address, &error, Some(socket)),
     }
@@ -337,9 +339,8 @@ mod tests {
 
     /// Dials from one node to another, which have these secrets, and reads the ClientHello.
     async fn dial(from: &[&str], to: &[&str]) -> (Dial, ConnectOutcome) {
-        // The `ring` feature may be off. This fails if another test has installed the provider.
-        #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        // The `aws-lc-rs` feature may be off. This fails if another test has set the provider.
+        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
 
         let dir = TempDir::new("hello");
         certificates::write_all(dir.path());

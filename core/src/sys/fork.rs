@@ -15,6 +15,8 @@ use std::marker::PhantomData;
 use std::ptr;
 use std::sync::atomic::{AtomicPtr, AtomicU32, Ordering};
 
+#[cfg(feature = "tls")]
+pub(crate) use imp::delay_forks_for_crypto;
 pub(crate) use imp::{CloseOnFork, delay_forks};
 
 static GENERATION: AtomicU32 = AtomicU32::new(0);
@@ -146,13 +148,59 @@ mod imp {
     /// therefore also excludes forks.
     static DESCRIPTORS: Mutex<Vec<bool>> = Mutex::new(Vec::new());
 
-    /// How long after its start a call of [`delay_forks`] can delay a fork. A name lookup that
-    /// takes longer is waiting for a name server, and must not stall the application.
-    const MAX_DELAY_MICROS: u64 = 100_000;
-    /// The number of running calls of [`delay_forks`].
-    static DELAYING_CALLS: AtomicUsize = AtomicUsize::new(0);
-    /// The time at which a fork stops waiting for those calls, on [`clock::now`].
-    static DELAY_END: AtomicU64 = AtomicU64::new(0);
+    /// The calls of [`delay_forks`]. A name lookup that exceeds this limit is waiting for a name
+    /// server, and must not stall the application.
+    static LIBC_CALLS: DelayingCalls = DelayingCalls::new(100_000);
+    /// The calls into the crypto provider. They only compute, so the limit can allow for a very
+    /// busy machine.
+    static CRYPTO_CALLS: DelayingCalls = DelayingCalls::new(5_000_000);
+
+    /// Running calls for which a fork waits.
+    struct DelayingCalls {
+        /// How long after its start a call can delay a fork.
+        limit_micros: u64,
+        running: AtomicUsize,
+        /// The time at which a fork stops waiting, on [`clock::now`].
+        end: AtomicU64,
+    }
+
+    impl DelayingCalls {
+        const fn new(limit_micros: u64) -> Self {
+            Self {
+                limit_micros,
+                running: AtomicUsize::new(0),
+                end: AtomicU64::new(0),
+            }
+        }
+
+        fn run<T>(&self, call: impl FnOnce() -> T) -> T {
+            install_handlers();
+
+            // A fork holds this mutex, so taking it keeps `call` from starting during a fork.
+            let guard = descriptors();
+            let end = clock::now() + self.limit_micros;
+            self.end.store(end, Ordering::Relaxed);
+            self.running.fetch_add(1, Ordering::Relaxed);
+            drop(guard);
+
+            let result = call();
+            self.running.fetch_sub(1, Ordering::Release);
+            result
+        }
+
+        /// Waits until no call is running, or the latest has reached the limit.
+        fn wait(&self) {
+            let end = self.end.load(Ordering::Relaxed);
+            while self.running.load(Ordering::Acquire) > 0 && clock::now() < end {
+                without_cancellation(|| std::thread::sleep(Duration::from_micros(100)));
+            }
+        }
+
+        /// Forgets the running calls, whose threads do not exist in a child.
+        fn reset(&self) {
+            self.running.store(0, Ordering::Relaxed);
+        }
+    }
 
     thread_local! {
         /// Keeps `DESCRIPTORS` locked while this thread forks. `ManuallyDrop` leaves the
@@ -177,7 +225,7 @@ mod imp {
         }
     }
 
-    /// Locks `DESCRIPTORS`, and waits briefly for the running calls of [`delay_forks`].
+    /// Locks `DESCRIPTORS`, and waits for the calls that must not be running during a fork.
     extern "C" fn before_fork() {
         // If the handlers are registered twice, this thread already holds the lock.
         let guard = FORK_GUARD
@@ -185,10 +233,8 @@ mod imp {
             .unwrap_or_else(|| ManuallyDrop::new(descriptors()));
         FORK_GUARD.set(Some(guard));
 
-        let end = DELAY_END.load(Ordering::Relaxed);
-        while DELAYING_CALLS.load(Ordering::Acquire) > 0 && clock::now() < end {
-            without_cancellation(|| std::thread::sleep(Duration::from_micros(100)));
-        }
+        LIBC_CALLS.wait();
+        CRYPTO_CALLS.wait();
     }
 
     /// Unlocks `DESCRIPTORS`.
@@ -201,8 +247,8 @@ mod imp {
     /// Starts a new generation, closes the registered descriptors and unlocks `DESCRIPTORS`.
     extern "C" fn in_child() {
         GENERATION.fetch_add(1, Ordering::Relaxed);
-        // The threads that were making those calls do not exist in the child.
-        DELAYING_CALLS.store(0, Ordering::Relaxed);
+        LIBC_CALLS.reset();
+        CRYPTO_CALLS.reset();
 
         if let Some(mut descriptors) = FORK_GUARD.take().map(ManuallyDrop::into_inner) {
             without_cancellation(|| {
@@ -214,22 +260,24 @@ mod imp {
         }
     }
 
-    /// Runs `call`, and makes a concurrent fork wait until it returns or [`MAX_DELAY_MICROS`] pass.
+    /// Runs `call`, and makes a concurrent fork wait until it returns, for at most 0.1 s.
     ///
     /// With glibc, a child that is forked during `pthread_create` can free memory twice, and one
     /// that is forked during `getaddrinfo` can inherit a locked mutex.
     pub(crate) fn delay_forks<T>(call: impl FnOnce() -> T) -> T {
-        install_handlers();
+        LIBC_CALLS.run(call)
+    }
 
-        // A fork holds this mutex, so taking it keeps `call` from starting during a fork.
-        let guard = descriptors();
-        DELAY_END.store(clock::now() + MAX_DELAY_MICROS, Ordering::Relaxed);
-        DELAYING_CALLS.fetch_add(1, Ordering::Relaxed);
-        drop(guard);
-
-        let result = call();
-        DELAYING_CALLS.fetch_sub(1, Ordering::Release);
-        result
+    /// Runs `call`, and makes a concurrent fork wait until it returns, for at most 5 s.
+    ///
+    /// AWS-LC has process-wide locks and no fork handler. It holds one for milliseconds while it
+    /// seeds its random number generator, and a child that inherits it hangs in a handshake or at
+    /// its exit.
+    ///
+    /// `call` must not block, call this function again, or create or drop a [`CloseOnFork`].
+    #[cfg(feature = "tls")]
+    pub(crate) fn delay_forks_for_crypto<T>(call: impl FnOnce() -> T) -> T {
+        CRYPTO_CALLS.run(call)
     }
 
     /// Registers a descriptor to be closed in forked children, until this is dropped.
@@ -281,7 +329,7 @@ mod imp {
             before_fork();
             in_parent();
         });
-        assert!(clock::now() >= started + MAX_DELAY_MICROS);
+        assert!(clock::now() >= started + LIBC_CALLS.limit_micros);
     }
 
     #[test]
@@ -304,6 +352,9 @@ mod imp {
     pub(crate) fn delay_forks<T>(call: impl FnOnce() -> T) -> T {
         call()
     }
+
+    #[cfg(feature = "tls")]
+    pub(crate) use delay_forks as delay_forks_for_crypto;
 
     #[derive(Debug)]
     pub(crate) struct CloseOnFork;

@@ -94,6 +94,30 @@ fn answered_handshakes_are_not_evicted_and_block_no_others() {
     }
 }
 
+/// A ClientHello with a post-quantum key can exceed one TCP segment.
+#[test]
+fn hello_may_arrive_in_parts() {
+    /// The smallest segment size that IPv4 allows.
+    const PART_BYTES: usize = 536;
+
+    let fixture = Fixture::new();
+    let server = fixture.server();
+    let mut bystander = fixture.raw_client(&server, "ca.pem").unwrap();
+
+    let mut stream = fixture.dial(&server, "ca.pem", None).unwrap();
+    stream.sock.set_nodelay(true).unwrap();
+    let mut hello = Vec::new();
+    stream.conn.write_tls(&mut hello).unwrap();
+    assert!(hello.len() > 2 * PART_BYTES, "{} bytes", hello.len());
+
+    // The round trip of the bystander gives the server time to read each part alone.
+    for part in hello.chunks(PART_BYTES) {
+        stream.sock.write_all(part).unwrap();
+        assert_eq!(bystander.request("P"), "P");
+    }
+    assert_eq!(RawClient::over(stream).request("P"), "P");
+}
+
 #[test]
 fn rejects_unknown_ca() {
     let fixture = Fixture::new();

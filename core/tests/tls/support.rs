@@ -20,8 +20,8 @@ pub(crate) struct Fixture {
 
 impl Fixture {
     pub(crate) fn new() -> Fixture {
-        // Without the `ring` feature, fairlock needs a default provider. Installing one fails if
-        // another test has already done so, which is harmless.
+        // Without the `aws-lc-rs` feature, fairlock needs a default provider. Installing one fails
+        // if another test has already done so, which is harmless.
         let _ = CryptoProvider::clone(&provider()).install_default();
 
         let dir = TempDir::new("tls");
@@ -145,9 +145,8 @@ impl Fixture {
     }
 }
 
-#[allow(deprecated, reason = "ring has no post-quantum key exchange")]
 fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    Arc::new(rustls::crypto::aws_lc_rs::default_provider())
 }
 
 pub(crate) fn start(builder: ServerBuilder) -> Result<Server, ServerError> {

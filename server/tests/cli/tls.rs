@@ -28,14 +28,13 @@ fn start(dir: &TempDir, extra_args: &[&str]) -> Server {
 }
 
 #[test]
-fn client_negotiates_x25519_without_a_second_hello() {
+fn client_negotiates_post_quantum_group_without_a_second_hello() {
     let dir = certificate_dir("tls-group");
     let certificate = CertificateDer::from_pem_file(dir.join("server.pem")).unwrap();
     let key = PrivateKeyDer::from_pem_file(dir.join("server.key")).unwrap();
 
     // A node has this provider too, but does not report what it has negotiated.
-    #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
-    let provider = rustls::crypto::ring::default_provider();
+    let provider = rustls::crypto::aws_lc_rs::default_provider();
     let config = ServerConfig::builder_with_provider(provider.into())
         .with_safe_default_protocol_versions()
         .unwrap()
@@ -53,7 +52,7 @@ fn client_negotiates_x25519_without_a_second_hello() {
     connection.complete_io(&mut socket).unwrap();
 
     let group = connection.negotiated_key_exchange_group().unwrap();
-    assert_eq!(group.name(), NamedGroup::X25519);
+    assert_eq!(group.name(), NamedGroup::X25519MLKEM768);
     assert_eq!(connection.handshake_kind(), Some(HandshakeKind::Full));
 }
 

@@ -3,7 +3,7 @@
 use fairlock_test_support::{TempDir, certificates};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::{ServerConfig, ServerConnection};
+use rustls::{HandshakeKind, NamedGroup, ServerConfig, ServerConnection};
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
@@ -29,8 +29,11 @@ impl Certificates {
         let certificate = CertificateDer::from_pem_file(file("pem")).expect("a known certificate");
         let key = PrivateKeyDer::from_pem_file(file("key")).expect("a key");
 
-        #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
-        let builder = ServerConfig::builder().with_no_client_auth();
+        let provider = rustls::crypto::aws_lc_rs::default_provider();
+        let builder = ServerConfig::builder_with_provider(provider.into())
+            .with_safe_default_protocol_versions()
+            .expect("the provider supports them")
+            .with_no_client_auth();
         let config = builder.with_single_cert(vec![certificate], key);
         Arc::new(config.expect("the key matches"))
     }
@@ -53,12 +56,21 @@ impl Stream {
         Self { tcp, tls }
     }
 
-    /// Completes the TLS handshake, if the stream uses TLS.
+    /// Completes the TLS handshake, if the stream uses TLS. Fails unless the client's first hello
+    /// leads to a post-quantum key exchange.
     pub(crate) fn handshake(&self) -> io::Result<()> {
         if let Some(tls) = &self.tls {
             let mut tls = tls.lock().expect("mutex poisoned");
             while tls.is_handshaking() {
                 tls.complete_io(&mut &self.tcp)?;
+            }
+
+            let group = tls
+                .negotiated_key_exchange_group()
+                .map(|group| group.name());
+            let kind = tls.handshake_kind();
+            if group != Some(NamedGroup::X25519MLKEM768) || kind != Some(HandshakeKind::Full) {
+                return Err(io::Error::other(format!("got {group:?} in {kind:?}")));
             }
         }
         Ok(())

@@ -1,5 +1,5 @@
-//! Measures a node's TLS handshakes per second of CPU time, with a P-256 and with RSA
-//! certificates, and reports the median of three rounds. It needs `openssl`.
+//! Measures a node's TLS handshakes per second of CPU time, with each kind of key, and reports
+//! the median of three rounds. It needs `openssl`.
 //!
 //! ```sh
 //! cargo build --release -p fairlock-server
@@ -14,6 +14,16 @@ use std::collections::VecDeque;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
+
+/// The name of each kind of key, and its arguments for `openssl req -newkey`.
+const KEYS: [(&str, &str); 6] = [
+    ("P-384", "ec -pkeyopt ec_paramgen_curve:P-384"),
+    ("P-256", "ec -pkeyopt ec_paramgen_curve:P-256"),
+    ("Ed25519", "ed25519"),
+    ("RSA 2048", "rsa:2048"),
+    ("RSA 3072", "rsa:3072"),
+    ("RSA 4096", "rsa:4096"),
+];
 
 const ROUNDS: usize = 3;
 
@@ -47,25 +57,18 @@ struct FloodRates {
 fn main() {
     allow_open_files(OPEN_FILES);
     let dir = TempDir::new("handshakes");
-    certificates::write_all(dir.path());
+    let certificate = dir.file("node.pem");
+    let key = dir.file("node.key");
 
-    measure(
-        "P-256",
-        &dir.file("ca.pem"),
-        &dir.file("server.pem"),
-        &dir.file("server.key"),
-    );
-
-    for bits in [2048, 4096] {
-        let certificate = dir.file("rsa.pem");
-        let key = dir.file("rsa.key");
-        certificates::write_rsa(bits, certificate.as_ref(), key.as_ref());
-        // The certificate is self-signed, so it is also the authority.
-        measure(&format!("RSA {bits}"), &certificate, &certificate, &key);
+    for (name, kind) in KEYS {
+        certificates::write_self_signed(kind, certificate.as_ref(), key.as_ref());
+        measure(name, &certificate, &key);
     }
 }
 
-fn measure(name: &str, ca: &str, certificate: &str, key: &str) {
+fn measure(name: &str, certificate: &str, key: &str) {
+    // The certificate is self-signed, so it is also the authority.
+    let ca = certificate;
     let arguments = ["--tls-cert", certificate, "--tls-key", key];
     let start = || Node::with_metrics(&arguments);
     let hello = client_hello(ca);

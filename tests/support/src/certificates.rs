@@ -9,12 +9,6 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
-/// Generates a P-256 key, which the docs recommend and the benchmarks report. rcgen's default is
-/// P-384, whose handshakes are much slower.
-fn generate_key() -> KeyPair {
-    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()
-}
-
 /// A certificate authority.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
@@ -58,7 +52,7 @@ impl Default for CertOptions {
 impl Authority {
     /// Generates a self-signed authority.
     pub fn new(name: &str) -> Authority {
-        let key = generate_key();
+        let key = KeyPair::generate().unwrap();
         let params = authority_params(name);
         let pem = params.self_signed(&key).unwrap().pem();
 
@@ -72,7 +66,7 @@ impl Authority {
     /// Generates an authority below this one, which expires at the start of `expiry_year`.
     #[must_use]
     pub fn intermediate(&self, name: &str, expiry_year: i32) -> Authority {
-        let key = generate_key();
+        let key = KeyPair::generate().unwrap();
         let mut params = authority_params(name);
         params.not_after = date_time_ymd(expiry_year, 1, 1);
         let pem = params.signed_by(&key, &self.issuer).unwrap().pem();
@@ -91,7 +85,7 @@ impl Authority {
 
     /// Writes a new key and its certificate chain.
     pub fn issue(&self, options: CertOptions, certificate: &Path, key: &Path) {
-        let key_pair = generate_key();
+        let key_pair = KeyPair::generate().unwrap();
 
         let mut params = CertificateParams::new(options.names).unwrap();
         params.extended_key_usages = options.purposes;
@@ -117,12 +111,17 @@ fn authority_params(name: &str) -> CertificateParams {
     params
 }
 
-/// Writes an RSA key and a self-signed certificate for 127.0.0.1, which also serves as its CA file.
-/// It needs `openssl`, because `ring` cannot generate such keys.
+/// Like [`write_self_signed`], with an RSA key.
 pub fn write_rsa(bits: u32, certificate: &Path, key: &Path) {
+    write_self_signed(&format!("rsa:{bits}"), certificate, key);
+}
+
+/// Writes a key and a self-signed certificate for 127.0.0.1, which also serves as its CA file.
+/// `kind` has the arguments of `openssl req -newkey`.
+pub fn write_self_signed(kind: &str, certificate: &Path, key: &Path) {
     let mut command = Command::new("openssl");
     command.args(["req", "-x509", "-nodes", "-subj", "/CN=node"]);
-    command.args(["-newkey", &format!("rsa:{bits}")]);
+    command.arg("-newkey").args(kind.split(' '));
     command.args(["-addext", "basicConstraints=CA:FALSE"]);
     command.args(["-addext", "subjectAltName=IP:127.0.0.1"]);
     command.arg("-out").arg(certificate).arg("-keyout").arg(key);

@@ -8,6 +8,7 @@ mod diagnostics;
 #[cfg(feature = "server")]
 mod expiry;
 mod pem;
+mod provider;
 #[cfg(feature = "server")]
 mod server;
 mod system_roots;
@@ -20,5 +21,6 @@ pub(crate) use pem::{ConfigError, IdentityFiles, resolve_file};
 pub(crate) use {
     client::Alpn,
     diagnostics::describe_server_error,
+    provider::run_handshake,
     server::{Acceptor, ClientVerification, ServerFiles},
 };

@@ -1,17 +1,17 @@
 //! Loads and validates certificates and private keys.
 
 use super::diagnostics::describe_certificate_error;
-use super::system_roots;
 use super::verifier::check_intermediates;
+use super::{provider, system_roots};
 use crate::secret_file::Source;
+use crate::sys::fork::delay_forks_for_crypto;
 use fairlock_session::config::BYTE_ORDER_MARK;
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
-use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
-use rustls::{CertificateError, Error, NamedGroup, RootCertStore};
+use rustls::{CertificateError, Error, RootCertStore};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ pub(crate) enum ConfigError {
     SystemRoots(String),
     #[error(
         "no rustls crypto provider is installed; call `CryptoProvider::install_default` first, \
-         or enable fairlock's `ring` feature"
+         or enable fairlock's `aws-lc-rs` feature"
     )]
     NoProvider,
     #[error("the installed rustls crypto provider does not support TLS 1.3: {0}")]
@@ -59,29 +59,6 @@ pub(super) enum CertUsage {
     #[cfg(feature = "server")]
     Server,
     Client,
-}
-
-/// Returns the process's default crypto provider, or else ring's if the `ring` feature is enabled.
-/// It never installs a default, which is the application's choice.
-pub(super) fn provider() -> Result<Arc<CryptoProvider>, ConfigError> {
-    let provider = CryptoProvider::get_default().cloned();
-    #[cfg(feature = "ring")]
-    #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
-    let provider = provider.or_else(|| Some(rustls::crypto::ring::default_provider().into()));
-    provider.ok_or(ConfigError::NoProvider)
-}
-
-/// Like [`provider`], but ring's does not offer the key exchange P-384.
-///
-/// A rustls server selects P-384 whenever it is offered, and it then takes most of a handshake's
-/// time. The node's only thread performs a handshake for every client that reconnects.
-pub(super) fn client_provider() -> Result<Arc<CryptoProvider>, ConfigError> {
-    let mut provider = provider()?;
-    if CryptoProvider::get_default().is_none() {
-        let groups = &mut Arc::make_mut(&mut provider).kx_groups;
-        groups.retain(|group| group.name() != NamedGroup::secp384r1);
-    }
-    Ok(provider)
 }
 
 /// Calls [`Source::resolve`] for a PEM file.
@@ -129,7 +106,9 @@ pub(super) fn identity(
     check_intermediates(&chain[1..]).map_err(|error| ConfigError::file(certificate, error))?;
 
     let key = private_key(&files.key)?;
-    CertifiedKey::from_der(chain, key, &*provider()?).map_err(|error| {
+    let provider = provider::get()?;
+    let identity = delay_forks_for_crypto(|| CertifiedKey::from_der(chain, key, &provider));
+    identity.map_err(|error| {
         let problem = match error {
             Error::InconsistentKeys(_) => format!(
                 "private key does not match the certificate in {}",

@@ -4,9 +4,11 @@ use super::client::server_name;
 use super::diagnostics::describe_certificate_error;
 use super::expiry;
 use super::pem::{self, CertUsage, ConfigError, IdentityFiles};
+use super::provider;
 use super::verifier::Bounded;
 use crate::reload::{Loaded, ReloadStatus, Reloader};
 use crate::secret_file::Source;
+use crate::sys::fork::delay_forks_for_crypto;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::UnixTime;
@@ -70,17 +72,18 @@ impl ServerFiles {
         // The checks of a peer that dials this node.
         let name = server_name(address).map_err(|error| rejected(error.to_string()))?;
         let roots = pem::trusted_roots(root_certs)?;
-        WebPkiServerVerifier::builder_with_provider(roots, pem::provider()?)
+        let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider::get()?)
             .build()
-            .map_err(|error| rejected(error.to_string()))?
-            .verify_server_cert(leaf, intermediates, &name, &[], now)
-            .map_err(describe)?;
+            .map_err(|error| rejected(error.to_string()))?;
+        delay_forks_for_crypto(|| {
+            verifier.verify_server_cert(leaf, intermediates, &name, &[], now)
+        })
+        .map_err(describe)?;
 
         // The checks of a peer that this node dials.
         if let Some(clients) = &self.clients {
             let verifier = clients.verifier()?;
-            verifier
-                .verify_client_cert(leaf, intermediates, now)
+            delay_forks_for_crypto(|| verifier.verify_client_cert(leaf, intermediates, now))
                 .map_err(describe)?;
         }
         Ok(())
@@ -91,7 +94,7 @@ fn server_config(
     identity: Arc<SingleCertAndKey>,
     verifier: Arc<dyn ClientCertVerifier>,
 ) -> Result<Arc<ServerConfig>, ConfigError> {
-    let mut config = ServerConfig::builder_with_provider(pem::provider()?)
+    let mut config = ServerConfig::builder_with_provider(provider::get()?)
         .with_protocol_versions(&[&TLS13])
         .map_err(ConfigError::UnusableProvider)?
         .with_client_cert_verifier(verifier)
@@ -114,7 +117,7 @@ pub(crate) struct ClientVerification {
 impl ClientVerification {
     fn verifier(&self) -> Result<Arc<dyn ClientCertVerifier>, ConfigError> {
         let roots = Arc::new(pem::root_certs(&self.root_certs)?);
-        let mut builder = WebPkiClientVerifier::builder_with_provider(roots, pem::provider()?);
+        let mut builder = WebPkiClientVerifier::builder_with_provider(roots, provider::get()?);
         if !self.required {
             builder = builder.allow_unauthenticated();
         }

@@ -44,8 +44,7 @@ fn start(dir: &TempDir, options: &str) -> AdminServer {
 
 /// Returns a client that trusts the CA in the file `ca`, and has no certificate.
 fn tls_client(dir: &TempDir, ca: &str) -> ClientConnection {
-    #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
-    let provider = rustls::crypto::ring::default_provider();
+    let provider = rustls::crypto::aws_lc_rs::default_provider();
 
     let ca = CertificateDer::from_pem_file(dir.join(ca)).expect("a certificate");
     let mut roots = RootCertStore::empty();
