@@ -14,8 +14,8 @@ name: fairlock
 x-node: &node
   image: fairlock:0.1.0
   pull_policy: never
-  # A graceful shutdown can take twice `drain_timeout`.
-  stop_grace_period: 15s
+  # A graceful shutdown can take twice `drain_timeout`, or 40 s if the disk has failed.
+  stop_grace_period: 45s
   restart: unless-stopped
   read_only: true
   cap_drop: [ALL]

@@ -26,6 +26,7 @@
 
 use crate::disk::{File, RaftDisk};
 use crate::types::{decode, encode, lock};
+use fairlock_engine::journal::FrameScan;
 use fairlock_engine::journal::format::{decode_frame, encode_frame};
 use fairlock_engine::locks::Histogram;
 use fairlock_engine::version;
@@ -339,6 +340,10 @@ fn split_frame(bytes: &[u8]) -> Option<(Frame<'_>, &[u8])> {
     Some((Frame { position, records }, rest))
 }
 
+fn position_of(body: &[u8]) -> Option<FramePosition> {
+    postcard::from_bytes(body).ok()
+}
+
 /// Passes a file's records to `visit`. Returns the number of its last valid frame, and the length
 /// of the torn write that follows it.
 ///
@@ -372,11 +377,12 @@ fn parse<T: DeserializeOwned>(
         _ => return Err(damaged_at(name, bytes, rest.len())),
     };
 
-    // An invalid frame has no reliable length, so every offset is searched for a later frame. If
-    // one shows that the invalid frame had been fsynced, this is damage and not a torn write.
-    let was_synced = (0..rest.len())
-        .filter_map(|offset| split_frame(&rest[offset..]))
-        .any(|(later, _)| later.position.synced > last);
+    // If a later frame shows that the invalid one had been fsynced, this is damage and not a torn
+    // write.
+    let number_of = |body: &[u8]| Some(position_of(body)?.number);
+    let was_synced = FrameScan::new(rest, Some(last), number_of)
+        .filter_map(|(_, body)| position_of(body))
+        .any(|later| later.synced > last);
     if was_synced {
         return Err(damaged_at(name, bytes, rest.len()));
     }

@@ -6,8 +6,9 @@
 //! | has a boot ID | if that boot has ended |
 //! | is empty | yes |
 //!
-//! Emptying a file needs no free space. The contents are never fsynced, because losing them is
-//! safe. The name is, because a standby may never write a term, which would cover it.
+//! Emptying a file needs no free space. A boot ID is never fsynced, because losing it is safe, but
+//! the file's name is. After a failure of the journal, the empty file is fsynced too, because a
+//! volume can lose its cached writes without a reboot.
 
 use super::disk::if_exists;
 use crate::sys;
@@ -63,7 +64,8 @@ impl Marker {
         Ok(age.is_ok_and(|age| age <= sys::server::uptime()))
     }
 
-    /// Updates the file. A failure is only logged, because the node serves on a failed disk.
+    /// Updates the file. A failure is only logged: if the journal fails too, the node rejects
+    /// grants until [`empty_durably`] succeeds.
     pub(super) fn set(&mut self, exposure: Exposure) {
         if let Err(error) = self.write(exposure) {
             let path = self.path();
@@ -89,6 +91,12 @@ impl Marker {
         }
         written
     }
+}
+
+/// Empties and fsyncs the file in `data_dir`. Blocks.
+pub(super) fn empty_durably(data_dir: &Path) -> io::Result<()> {
+    fs::File::create(data_dir.join(FILE_NAME))?.sync_all()?;
+    sys::server::sync_directory(data_dir)
 }
 
 /// Returns an empty ID if a sandbox hides it, so that every kill counts as a reboot. The file's age

@@ -171,10 +171,11 @@ def test_defaults_have_matching_ports_and_safe_limits():
     # Throttling would stall every request, and could trigger a failover.
     assert "cpu" not in container_of(resources)["resources"]["limits"]
 
-    # The grace period must cover a graceful shutdown, which can take twice `drain_timeout`.
+    # The grace period must cover a graceful shutdown, which can take twice `drain_timeout`, and
+    # 40 s more if the disk has failed.
     _, shown = succeed(BINARY, "serve", "--help").split("--drain-timeout", 1)
     drain = float(re.search(r"\[default:\s+([\d.]+)\]", shown)[1])
-    assert pod_of(resources)["spec"]["terminationGracePeriodSeconds"] > 2 * drain
+    assert pod_of(resources)["spec"]["terminationGracePeriodSeconds"] > 2 * drain + 40
 
 
 @pytest.mark.parametrize(

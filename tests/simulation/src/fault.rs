@@ -107,6 +107,7 @@ pub enum DiskState {
     Healthy,
     /// Background operations hang. A hanging append is a [`Fault::Pause`].
     Stalled,
-    /// Some operations fail.
+    /// Some operations fail. A read-only disk stands for a lost volume: if its process exits before
+    /// the repair, it loses what was not fsynced, although the host does not reboot.
     Failing(journal::Fault),
 }

@@ -29,10 +29,14 @@ pub(crate) enum FaultEvent {
     Paused(usize),
     Resumed(usize),
     /// A disk has begun to return errors or to stall.
-    DiskFailed(usize),
+    DiskFailed {
+        node: usize,
+        is_only_full: bool,
+    },
     DiskRepaired(usize),
-    /// A read-only disk has kept a node from updating the file `running`.
-    MarkerFailed(usize),
+    /// A node is about to be killed while its volume is lost, so that it can neither record that nor
+    /// wait for its grants to expire.
+    KilledWithoutVolume(usize),
     /// Every fsync takes this long from now on.
     DiskSlowed(usize, Micros),
     /// A stopped node's disk was wiped, or restored to an earlier state.

@@ -41,12 +41,6 @@ impl Timing {
         }
     }
 
-    /// Returns how long a new node waits for a peer that refuses connections (Clustering 3). The
-    /// refusal shows that the peer's host and network are already up.
-    pub(crate) fn short_discovery_timeout(&self) -> Millis {
-        Millis(self.failure_timeout.0 * 3).min(self.discovery_timeout)
-    }
-
     /// Returns the shortest wait for a peer that accepts dials but sends nothing.
     ///
     /// Such a peer may be unable to dial this node (Misconfiguration 3). Only its handshake then

@@ -9,6 +9,7 @@
 mod connection;
 mod context;
 mod deferred;
+mod durability;
 mod handler;
 mod limits;
 mod listing;

@@ -30,13 +30,15 @@
 //! A segment ends at its first invalid frame if a crash can explain it: either no valid frame
 //! follows (a torn write), or a zeroed sector precedes the next one (sectors written out of order
 //! before power loss). Anything else is corruption, and so is the absence of an entry that a later
-//! frame reports as fsynced.
+//! frame reports as fsynced. [`FrameScan`] finds the frames that follow.
 //!
 //! # Term file
 //!
 //! Three lines of text: `fairlock term file, version 1`, `term N`, and `check` with the CRC-32 of
-//! the first two in hexadecimal. It is replaced by renaming `term.tmp`.
+//! the first two in hexadecimal. It is replaced by renaming `term.tmp`, or overwritten in place if
+//! the disk has no room for that file. A node that has never been active stores term 0.
 
+use super::scan::FrameScan;
 use crate::log::Position;
 use crate::version::{self, UnsupportedFormat};
 use serde::{Deserialize, Serialize};
@@ -47,7 +49,7 @@ const TERM_KIND: &str = "term file";
 const FRAME_MARKER: [u8; 4] = [0xFA, 0x1C, 0x10, 0xC5];
 const FRAME_LENGTH_OFFSET: usize = 4;
 const FRAME_CHECKSUM_OFFSET: usize = 8;
-const FRAME_HEADER_BYTES: usize = 12;
+pub(super) const FRAME_HEADER_BYTES: usize = 12;
 
 /// The smallest unit that a disk writes atomically.
 pub(super) const SECTOR_BYTES: usize = 512;
@@ -91,6 +93,14 @@ impl JournalFrame {
         let (body, rest) = decode_frame(bytes).ok()?;
         let (frame, payload) = postcard::take_from_bytes(body).ok()?;
         Some((frame, payload, rest))
+    }
+
+    /// Returns the index of the last entry up to this frame of a segment.
+    fn index(self) -> Option<u64> {
+        match self {
+            Self::Header { base: position } | Self::Entry { position, .. } => Some(position.index),
+            Self::Chunk { .. } => None,
+        }
     }
 }
 
@@ -143,6 +153,16 @@ pub fn decode_frame(bytes: &[u8]) -> Result<(&[u8], &[u8]), FrameError> {
     Ok((body, rest))
 }
 
+/// Returns the size that the frame at the start of `bytes` claims to have, whether or not it is
+/// valid. Returns `None` if no header starts there.
+pub(super) fn declared_frame_len(bytes: &[u8]) -> Option<usize> {
+    let header = bytes.get(..FRAME_HEADER_BYTES)?;
+    let body_len = read_u32(header, FRAME_LENGTH_OFFSET) as usize;
+    header
+        .starts_with(&FRAME_MARKER)
+        .then_some(body_len.saturating_add(FRAME_HEADER_BYTES))
+}
+
 /// Splits off the first `len` bytes, or reports how many are missing.
 fn split_exact(bytes: &[u8], len: usize) -> Result<(&[u8], &[u8]), FrameError> {
     bytes
@@ -190,11 +210,17 @@ pub fn encode_header(node: Option<&str>, base: Position) -> Vec<u8> {
 pub(super) struct Reader<'a> {
     bytes: &'a [u8],
     offset: usize,
+    /// The index of the last entry that was read, or else of the header's base.
+    index: Option<u64>,
 }
 
 impl<'a> Reader<'a> {
     pub(super) fn new(bytes: &'a [u8]) -> Self {
-        Self { bytes, offset: 0 }
+        Self {
+            bytes,
+            offset: 0,
+            index: None,
+        }
     }
 
     pub(super) fn offset(&self) -> usize {
@@ -229,9 +255,15 @@ impl<'a> Reader<'a> {
 
     /// Returns the valid frames in the rest of the file, skipping invalid data.
     pub(super) fn later_frames(&self) -> impl Iterator<Item = (usize, JournalFrame)> {
-        (self.offset..self.bytes.len()).filter_map(|offset| {
-            let (frame, _, _) = JournalFrame::decode(&self.bytes[offset..])?;
-            Some((offset, frame))
+        let index_of = |body: &[u8]| {
+            postcard::from_bytes(body)
+                .ok()
+                .and_then(JournalFrame::index)
+        };
+        let scan = FrameScan::new(self.remaining(), self.index, index_of);
+        scan.filter_map(|(offset, body)| {
+            let frame = postcard::from_bytes(body).ok()?;
+            Some((self.offset + offset, frame))
         })
     }
 
@@ -265,6 +297,7 @@ impl<'a> Iterator for Reader<'a> {
         let (frame, payload, rest) = JournalFrame::decode(self.remaining())?;
         let offset = self.offset;
         self.offset = self.bytes.len() - rest.len();
+        self.index = frame.index();
         Some((offset, frame, payload))
     }
 }

@@ -93,6 +93,8 @@ pub enum FileOperation {
     Create(FileId),
     /// Appends to an existing file.
     Append(FileId, Vec<u8>),
+    /// Writes over the start of an existing file, within one sector, which needs no free space.
+    Overwrite(FileId, Vec<u8>),
     /// Fsyncs a file's contents.
     Sync(FileId),
     /// Fsyncs a directory, so that its entries survive power loss.
@@ -101,6 +103,8 @@ pub enum FileOperation {
     Rename(FileId, FileId),
     /// Removes a file if it exists.
     Remove(FileId),
+    /// Stores [`Exposure::Restart`] durably, by emptying and fsyncing the file `running`.
+    EmptyMarker,
 }
 
 /// Where a job runs. Queues must not block each other. Each has at most one job in flight.
@@ -110,8 +114,8 @@ pub enum DiskQueue {
     Inline,
     /// Writes of the term file.
     Term,
-    /// Fsyncs of the open segment and of the older files that lead up to it, and the pruning of
-    /// snapshots at startup.
+    /// Fsyncs of the open segment and of the older files that lead up to it, the pruning of
+    /// snapshots at startup, and the marker of a failure.
     Sync,
     /// Snapshot writes and the removal of old files.
     Snapshot,
@@ -145,7 +149,7 @@ pub struct DiskCompletion {
 pub struct DiskError {
     /// The text for the log.
     pub message: String,
-    /// Whether the disk or a quota is full, so that removing files can help.
+    /// Whether the disk or a quota is full, so that a write in place can still succeed.
     pub lacks_space: bool,
 }
 
@@ -158,4 +162,16 @@ pub enum Exposure {
     PowerLoss,
     /// Grants may be missing from the files.
     Restart,
+}
+
+/// Which grants a journal allows its node to confirm (Durability 6).
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+pub enum JournalCondition {
+    /// All grants.
+    #[default]
+    Working,
+    /// Only short grants, which the pause after a restart protects.
+    RejectsLongGrants,
+    /// None.
+    RejectsGrants,
 }

@@ -26,16 +26,27 @@ struct Inode {
     synced_len: usize,
     /// The offsets at which unsynced writes ended.
     write_ends: Vec<usize>,
+    /// The contents before an unsynced overwrite. Power loss keeps or loses that write as a whole.
+    overwritten: Option<Vec<u8>>,
 }
 
 impl Inode {
     fn sync(&mut self) {
         self.synced_len = self.data.len();
         self.write_ends.clear();
+        self.overwritten = None;
     }
 
     /// Loses all unsynced data, the end of it, one sector of it, or nothing.
     fn lose_unsynced_data(&mut self, rng: &mut Rng) {
+        if let Some(previous) = self.overwritten.take() {
+            if rng.bool() {
+                self.data = previous;
+            }
+            self.sync();
+            return;
+        }
+
         let unsynced = self.synced_len..self.data.len();
         match rng.u8(..4) {
             0 => self.data.truncate(unsynced.start),
@@ -160,10 +171,8 @@ impl MemoryDisk {
 
     /// Returns whether the next operation of the queue's job is an fsync.
     pub fn is_syncing(&self, queue: DiskQueue) -> bool {
-        matches!(
-            self.jobs.get(&queue).and_then(VecDeque::front),
-            Some(FileOperation::Sync(_) | FileOperation::SyncDirectory(_))
-        )
+        let next = self.jobs.get(&queue).and_then(VecDeque::front);
+        next.is_some_and(is_fsync)
     }
 
     /// Executes one operation of the queue's job, and returns the completion if that ends the job.
@@ -243,6 +252,12 @@ impl MemoryDisk {
                 inode.data.extend(data);
                 inode.write_ends.push(inode.data.len());
             }
+            FileOperation::Overwrite(file, data) => {
+                let inode = self.inode(file)?;
+                inode.overwritten.get_or_insert_with(|| inode.data.clone());
+                let replaced = data.len().min(inode.data.len());
+                inode.data.splice(..replaced, data);
+            }
             FileOperation::Create(name) => {
                 self.last_inode += 1;
                 let inode = self.last_inode;
@@ -256,6 +271,8 @@ impl MemoryDisk {
             FileOperation::Remove(name) => self.change_directory(DirectoryChange::Unlink { name }),
             FileOperation::Sync(file) => self.inode(file)?.sync(),
             FileOperation::SyncDirectory(directory) => self.sync_directory(directory),
+            // The marker is not one of the journal's files.
+            FileOperation::EmptyMarker => {}
         }
         Ok(())
     }
@@ -264,9 +281,7 @@ impl MemoryDisk {
     fn inject_fault(&mut self, operation: &FileOperation) -> Result<(), &'static str> {
         match (self.fault, operation) {
             (Some(Fault::ReadOnly), _) => Err("read-only file system"),
-            (Some(Fault::SyncFails), FileOperation::Sync(_) | FileOperation::SyncDirectory(_)) => {
-                Err("input/output error")
-            }
+            (Some(Fault::SyncFails), _) if is_fsync(operation) => Err("input/output error"),
             (Some(Fault::Full), FileOperation::Append(file, data)) => {
                 self.inode(*file)?.data.extend(&data[..data.len() / 2]);
                 Err("no space left on device")
@@ -304,4 +319,11 @@ impl MemoryDisk {
         change.apply(&mut self.names);
         self.unsynced_changes.push(change);
     }
+}
+
+fn is_fsync(operation: &FileOperation) -> bool {
+    matches!(
+        operation,
+        FileOperation::Sync(_) | FileOperation::SyncDirectory(_) | FileOperation::EmptyMarker
+    )
 }

@@ -10,20 +10,24 @@ mod file_set;
 pub mod format;
 mod io;
 mod long_sync;
+mod marker;
 #[cfg(any(test, feature = "test-util"))]
 mod memory;
 mod recovery;
+mod scan;
 mod term;
 #[cfg(test)]
 mod tests;
+mod unsynced;
 mod writer;
 
 pub use config::{Durability, JournalConfig};
 pub use io::{
     DiskCompletion, DiskDirectory, DiskError, DiskJob, DiskQueue, Exposure, FileContents, FileId,
-    FileOperation,
+    FileOperation, JournalCondition,
 };
 #[cfg(any(test, feature = "test-util"))]
 pub use memory::{Fault, MemoryDisk};
 pub use recovery::{Recovered, RecoveryError, holds_no_state, recover};
+pub use scan::FrameScan;
 pub use writer::Journal;

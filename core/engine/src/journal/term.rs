@@ -1,12 +1,24 @@
 //! Writes the term file, which keeps fencing tokens increasing across restarts.
 
 use super::format::encode_term;
-use super::io::{DiskDirectory, FileId, FileOperation};
+use super::io::{DiskDirectory, DiskError, FileId, FileOperation};
 use std::collections::VecDeque;
 
 /// The number of requests that can wait for a write. Further requests fail at once, so that a
 /// stalled disk cannot grow the queue.
 const MAX_QUEUED: usize = 64;
+
+/// The progress of the write that answers the requests in flight.
+#[derive(Debug, Default)]
+enum TermWrite {
+    /// It replaces the file atomically, or there is no write.
+    #[default]
+    Replace,
+    /// The disk had no room for the replacement, and failed with this error.
+    NeedsOverwrite(String),
+    /// It overwrites the file in place, after that error.
+    Overwrite(String),
+}
 
 /// Serializes the writes of the term file, and reports a result for each request.
 #[derive(Debug, Default)]
@@ -18,6 +30,7 @@ pub(super) struct TermWriter {
     queued: Vec<u32>,
     /// The requests that the current write answers.
     in_flight: Vec<u32>,
+    write: TermWrite,
     results: VecDeque<(u32, Result<(), String>)>,
 }
 
@@ -39,8 +52,18 @@ impl TermWriter {
         self.queued.push(term);
     }
 
-    /// Returns the operations that replace the term file atomically, if a write can start.
+    /// Returns the operations that write the term file, if a write can start.
     pub(super) fn poll_write(&mut self) -> Option<Vec<FileOperation>> {
+        // The term never decreases, so the new contents cover the old ones.
+        if let TermWrite::NeedsOverwrite(error) = &mut self.write {
+            self.write = TermWrite::Overwrite(std::mem::take(error));
+            return Some(vec![
+                FileOperation::Overwrite(FileId::Term, encode_term(self.highest)),
+                FileOperation::Sync(FileId::Term),
+                FileOperation::SyncDirectory(DiskDirectory::Root),
+            ]);
+        }
+
         if self.queued.is_empty() || !self.in_flight.is_empty() {
             return None;
         }
@@ -56,8 +79,20 @@ impl TermWriter {
         ])
     }
 
-    /// Reports the result of the current write to each of its requests.
-    pub(super) fn complete(&mut self, result: &Result<(), String>) {
+    /// Reports the result of the current write to each of its requests, unless it must be repeated
+    /// in place.
+    pub(super) fn complete(&mut self, result: Result<(), DiskError>) {
+        let result = match (std::mem::take(&mut self.write), result) {
+            (_, Ok(())) => Ok(()),
+            (TermWrite::Replace, Err(error)) if error.lacks_space => {
+                self.write = TermWrite::NeedsOverwrite(error.message);
+                return;
+            }
+            // The first error names the cause. The second may only say that the file is missing.
+            (TermWrite::Overwrite(first), Err(_)) => Err(first),
+            (_, Err(error)) => Err(error.message),
+        };
+
         for term in std::mem::take(&mut self.in_flight) {
             self.report(term, result.clone());
         }

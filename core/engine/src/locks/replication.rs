@@ -59,6 +59,7 @@ impl Engine {
             let record = record?;
             self.redirect_changed_waiter(&record);
             self.table.apply(created, record)?;
+            self.note_long_start();
         }
         Ok(())
     }

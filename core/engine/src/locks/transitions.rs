@@ -67,9 +67,9 @@ impl Engine {
         self.observers.mark_changed(&record);
         self.redirect_changed_waiter(&record);
 
-        self.table
-            .apply_hashed(now, hash, record)
-            .expect("the record was derived from this table")
+        let added = self.table.apply_hashed(now, hash, record);
+        self.note_long_start();
+        added.expect("the record was derived from this table")
     }
 
     /// Redirects a waiter from before a demotion, if `record` is about to change it.

@@ -82,6 +82,7 @@ impl Priority {
         let client_ahead = self
             .returned_token
             .is_some_and(|token| is_newer_than_replica(token, cx));
+        let may_lack_grants = self.may_lack_grants(cx.now.time);
 
         if cx.engine.highest_term() > self.election.used_term() {
             Some(ElectionEvent::TermSeen(cx.engine.highest_term()))
@@ -100,8 +101,10 @@ impl Priority {
             Some(ElectionEvent::LowOnTokens(cx.engine.needs_next_term()))
         } else if renewal_due != self.election.is_renewal_due() {
             Some(ElectionEvent::RenewalDue(renewal_due))
-        } else if self.journal_failed != self.election.is_journal_failed() {
-            Some(ElectionEvent::JournalFailed(self.journal_failed))
+        } else if self.journal != self.election.journal_condition() {
+            Some(ElectionEvent::JournalChanged(self.journal))
+        } else if may_lack_grants != self.election.may_lack_grants() {
+            Some(ElectionEvent::MayLackGrants(may_lack_grants))
         } else if merging != self.election.is_merging() {
             // The end of a merge lets this node serve again, so it is reported last. By then the
             // election knows the terms of the merged tokens, and stays frozen until it has advanced
@@ -134,6 +137,7 @@ impl Priority {
                     outbox.push(&Frame::Election(ElectionMessage::Reply { round }));
                 }
             }
+            Effect::PauseGrants(end) => self.lost_grants_end = self.lost_grants_end.max(end),
             Effect::Promote { term, reason } => self.promote(cx, term, reason),
             Effect::AdvanceTerm(term) => self.advance_term(cx, term),
             Effect::Follow(active) => self.replica.follow(now, active),

@@ -74,6 +74,11 @@ pub struct Heartbeat {
     pub eligible: bool,
     /// Whether the sender is behind with TLS handshakes, so that clients may be unable to reach it.
     pub overloaded: bool,
+    /// Whether the sender's journal has failed, so that it rejects at least the long grants.
+    pub journal_failed: bool,
+    /// Whether the sender's last process may have made grants that its journal lacks, and that have
+    /// yet to expire.
+    pub may_lack_grants: bool,
 }
 
 impl Heartbeat {

@@ -35,6 +35,28 @@ fn same_request_keeps_latest_attempt() {
 }
 
 #[test]
+fn grant_of_a_superseded_attempt_is_merged_only_if_it_was_renewed() {
+    /// The age of the merged grant, in milliseconds.
+    const AGE: u64 = 100;
+
+    // Attempt 1 has finished here.
+    for (attempt, is_renewed, is_merged) in [(0, false, false), (0, true, true), (1, false, true)] {
+        let (mut node, [a]) = setup();
+        let own = granted(node.request(a, "k", tag(1, 1)));
+        assert!(node.release("k", own));
+
+        let mut theirs = foreign(1, "k", 5);
+        theirs.tag = tag(1, attempt);
+        theirs.age = Millis(AGE);
+        theirs.remaining = Millis(theirs.lease.0 - if is_renewed { 0 } else { AGE });
+
+        node.merge(&theirs);
+        let merged = node.engine.table().grant_id(key("k"), theirs.token);
+        assert_eq!(merged.is_some(), is_merged, "{attempt}, {is_renewed}");
+    }
+}
+
+#[test]
 fn copy_of_the_same_attempt_cancels_a_revocation() {
     let (mut node, [a]) = setup();
     let grant = granted(node.request(a, "k", tag(1, 0)));

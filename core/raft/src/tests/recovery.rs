@@ -6,6 +6,7 @@ use crate::Storage;
 use crate::files::{LOG, SNAPSHOT, SYNCED};
 use crate::storage::{Write, write_snapshot};
 use crate::types::{ClusterIdentity, LogCommand, Snapshot, SnapshotData, SnapshotMeta, Vote};
+use fairlock_engine::journal::format::encode_frame;
 use std::io;
 use std::sync::Arc;
 
@@ -302,4 +303,32 @@ fn later_frame_reveals_damage_after_power_loss() {
     files.insert(SYNCED.to_owned(), before[SYNCED].clone());
     files.get_mut(LOG).unwrap()[before[LOG].len()] ^= 1;
     assert_refused(files, LOG);
+}
+
+/// An entry contains the keys and values of clients, which can be any bytes.
+#[test]
+fn frames_inside_a_torn_entry_are_ignored() {
+    /// The body of a frame with the number 100, which claims that frame 127 was fsynced.
+    const INNER_BODY: [u8; 3] = [100, 127, 0];
+
+    let disk = Arc::<MemoryDisk>::default();
+    let mut storage = recover(&disk).unwrap();
+    let before = disk.files();
+
+    let mut value = Vec::new();
+    (0..3).for_each(|_| encode_frame(&INNER_BODY, &[], &mut value));
+    let command = LogCommand::Append {
+        epoch: 0,
+        data: value.into(),
+    };
+    let writes = [Write::entry(entry(1, command))];
+    storage.writer.append(&writes).unwrap();
+
+    let log = &disk.files()[LOG];
+    for len in before[LOG].len()..log.len() {
+        let mut files = before.clone();
+        files.insert(LOG.to_owned(), log[..len].to_vec());
+        let recovered = recover(&MemoryDisk::with_files(files));
+        assert!(recovered.is_ok(), "{len} bytes");
+    }
 }

@@ -54,7 +54,8 @@ fn assert_reports_failing_journal(admin: &str) {
     assert!(http_get(admin, "/healthz").ends_with("ok\n"));
 }
 
-/// In the default `journal_sync` mode, a full disk costs durability but not availability.
+/// In the default `journal_sync` mode, a full disk costs short grants their durability, but not
+/// their availability.
 #[test]
 fn full_disk_discards_journal_until_repaired() {
     /// The locks to acquire and release while the disk is full. The exact number does not matter.
@@ -84,7 +85,10 @@ fn full_disk_discards_journal_until_repaired() {
     assert_reports_failing_journal(&admin);
     assert!(client.request("S").contains(" problem=journal"));
 
-    let during = client.acquire("A during 600 5");
+    // No pause after a restart would protect a long grant.
+    let refusal = client.request("A during 600 5");
+    assert!(refusal.contains("use the default lease"), "{refusal}");
+    let during = client.acquire("A during 30 5");
 
     // Once the disk has room again, the node reports no problem.
     limit_file_size(&node, None);

@@ -2,7 +2,7 @@
 
 use crate::full_disk::{FULL_DISK, http_get, limit_file_size};
 use crate::{Setup, assert_held, assert_reply};
-use fairlock_test_support::{Node, free_address};
+use fairlock_test_support::{Node, eventually, free_address};
 use rustix::process::Signal;
 use std::fs;
 
@@ -85,7 +85,7 @@ fn graceful_stop_rewrites_failed_journal() {
     setup.wait_for_compaction();
 
     limit_file_size(&node, FULL_DISK);
-    let token = client.acquire("A during 600 5");
+    let token = client.acquire("A during 30 5");
     limit_file_size(&node, None);
     node.signal(Signal::TERM);
     assert!(node.status().success());
@@ -93,4 +93,28 @@ fn graceful_stop_rewrites_failed_journal() {
     let node = setup.start();
     assert_held(&mut node.connect(), "during", token);
     node.connect().acquire("A free 30 5");
+}
+
+#[test]
+fn unrecorded_failure_refuses_all_grants() {
+    let setup = Setup::new("restart-unrecorded", &[]);
+    let node = setup.start_logged(&[]);
+    let mut client = node.connect();
+    client.acquire("A before 30 5");
+    setup.wait_for_compaction();
+
+    // A directory in its place keeps the node from emptying the file, as a lost volume would.
+    let marker = setup.dir.join("running");
+    fs::remove_file(&marker).expect("remove marker");
+    fs::create_dir(&marker).expect("block marker");
+    limit_file_size(&node, FULL_DISK);
+    assert_reply(&mut client, "A first 30 -", "E A first unavailable journal");
+    setup.wait_logged("cannot record the journal's failure");
+
+    // The journal still fails, but the next start is now certain to pause grants.
+    fs::remove_dir(&marker).expect("unblock marker");
+    eventually("a grant", || {
+        client.request("A second 30 -").starts_with("A ")
+    });
+    assert_eq!(fs::read(&marker).expect("read marker"), b"");
 }

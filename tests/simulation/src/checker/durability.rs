@@ -38,7 +38,7 @@ struct Grant {
     sent_at: Micros,
     /// When a node last proved that it had the grant.
     confirmed_at: Micros,
-    /// The node that sent it, and so had to fsync it if its journal is configured to.
+    /// The node that sent it, and so had to fsync it if it is long or the journal is configured to.
     fsynced_by: Option<usize>,
     /// Whether its lease outlasts the run.
     long: bool,
@@ -81,13 +81,14 @@ impl Grant {
     /// Removes the copy of a node that has exited, unless its journal keeps it.
     fn node_exited(&mut self, now: Micros, node: usize, crash: Crash, model: &Model) {
         let is_fsynced = self.fsynced_by == Some(node);
-        let is_long_and_fsynced =
-            self.long && model.has_fsynced_long_grant(now, node, self.confirmed_at);
-        if !is_long_and_fsynced && !model.journal_survives(now, node, crash, is_fsynced) {
+        let keeps_long_grant = (is_fsynced && model.keeps_confirmed_long_grants())
+            || model.has_fsynced_long_grant(now, node, self.confirmed_at, is_fsynced);
+        if !(self.long && keeps_long_grant) && !model.journal_survives(now, node, crash, is_fsynced)
+        {
             self.lose_copy(node);
         }
 
-        self.is_protectable &= !model.nodes()[node].marker_failed;
+        self.is_protectable &= !model.nodes()[node].lost_volume;
         // After a split brain, the journals may already have conflicting grants.
         if self.is_protectable && model.must_pause_or_recover() && !model.allowed().divergence {
             self.protected_since = self.protected_since.min(now);

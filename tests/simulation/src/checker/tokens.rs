@@ -39,6 +39,8 @@ pub(super) struct Tokens {
     /// its terms that the clock did not protect.
     reusable_term: PerNode<u32>,
     /// The highest term that was issued before the last node of an ephemeral cluster exited.
+    lost_term: u32,
+    /// That term, once a wall clock has been read that has not passed it.
     forgotten_term: u32,
     is_ephemeral: bool,
 }
@@ -60,7 +62,7 @@ impl Tokens {
 
         if self.is_ephemeral && model.nodes().iter().all(|node| !node.running) {
             let highest = self.floor.by_node.into_iter().max().flatten();
-            self.forgotten_term = highest.map_or(0, term_of);
+            self.lost_term = highest.map_or(0, term_of);
         }
 
         match event {
@@ -73,8 +75,12 @@ impl Tokens {
     }
 
     /// Marks the last term of `node` as reusable if it has no term file, and its wall clock has not
-    /// passed that term.
+    /// passed that term. Likewise, marks the term that the whole cluster has lost as forgotten.
     fn wall_clock_read(&mut self, node: usize, wall: u32) {
+        if wall <= self.lost_term {
+            self.forgotten_term = self.lost_term;
+        }
+
         let term = self.floor.by_node[node].map_or(0, term_of);
         if self.lost_term_file[node] && wall <= term {
             self.reusable_term[node] = term;
@@ -166,7 +172,8 @@ impl Tokens {
         term_of(token) <= self.reusable_term[usize::from(node_of(token))]
     }
 
-    /// Returns whether the whole cluster has lost its state since the token's term was used.
+    /// Returns whether the whole cluster has lost its state since the token's term was used, and
+    /// has restarted before a wall clock had passed that term.
     pub(super) fn is_forgotten(&self, token: Token) -> bool {
         term_of(token) <= self.forgotten_term
     }

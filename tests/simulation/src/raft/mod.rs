@@ -107,7 +107,7 @@ impl RaftModel {
             FaultEvent::Crashed(node, crash) => self.exit(node, crash),
             FaultEvent::Paused(node) => self.pause(node),
             FaultEvent::Resumed(node) => self.wake(node),
-            FaultEvent::DiskFailed(node) => self.replicas[node].disk_failed = true,
+            FaultEvent::DiskFailed { node, .. } => self.replicas[node].disk_failed = true,
             FaultEvent::DiskRepaired(node) => self.replicas[node].disk_failed = false,
             FaultEvent::DiskSlowed(node, time) => self.replicas[node].fsync_time = time,
             FaultEvent::ForcedElection(node) => self.force_election(node, now),

@@ -4,7 +4,7 @@ use crate::context::Context;
 use crate::fault::{Crash, DiskState};
 use crate::time::{Micros, NEVER};
 use fairlock_engine::journal::{
-    DiskCompletion, DiskJob, DiskQueue, Exposure, Fault, FileContents, MemoryDisk,
+    DiskCompletion, DiskJob, DiskQueue, Exposure, Fault, FileContents, FileOperation, MemoryDisk,
 };
 use std::collections::BTreeSet;
 
@@ -28,6 +28,10 @@ pub(super) struct Disk {
     /// What the file `running` says (Durability 9). The ID of an earlier boot means the same as an
     /// empty file, so power loss turns `PowerLoss` into `Restart`.
     marker: Exposure,
+    /// Whether this process has emptied and fsynced that file, and not written it since.
+    is_marker_durable: bool,
+    /// Whether the job of the sync queue does that.
+    is_emptying_marker: bool,
     backup: MemoryDisk,
     backup_marker: Exposure,
     state: DiskState,
@@ -42,6 +46,8 @@ impl Disk {
         Self {
             contents: MemoryDisk::default(),
             marker: Exposure::None,
+            is_marker_durable: false,
+            is_emptying_marker: false,
             backup: MemoryDisk::default(),
             backup_marker: Exposure::None,
             state: DiskState::Healthy,
@@ -62,15 +68,24 @@ impl Disk {
         self.marker == Exposure::Restart
     }
 
-    /// Updates the file `running`. Returns false if the disk is read-only.
-    pub(super) fn write_marker(&mut self, exposure: Exposure) -> bool {
+    /// Updates the file `running`, unless the disk is read-only.
+    pub(super) fn write_marker(&mut self, exposure: Exposure) {
         self.marker = match (self.state, exposure) {
-            (DiskState::Failing(Fault::ReadOnly), _) => return false,
+            (DiskState::Failing(Fault::ReadOnly), _) => return,
             // There is no room for the boot ID, so the file stays empty.
             (DiskState::Failing(Fault::Full), Exposure::PowerLoss) => Exposure::Restart,
             _ => exposure,
         };
-        true
+        self.is_marker_durable &= self.marker == Exposure::Restart;
+    }
+
+    /// Returns whether an exit now loses what was not fsynced, and the next start cannot tell.
+    pub(super) fn is_lost_unnoticed(&self) -> bool {
+        self.is_lost() && !self.is_marker_durable
+    }
+
+    fn is_lost(&self) -> bool {
+        self.state == DiskState::Failing(Fault::ReadOnly)
     }
 
     pub(super) fn state(&self) -> DiskState {
@@ -101,6 +116,7 @@ impl Disk {
     /// Starts a job. An inline job completes at once, and any other in [`Self::poll`].
     pub(super) fn submit(&mut self, cx: &mut Context, job: DiskJob) -> Option<DiskCompletion> {
         let queue = job.queue;
+        self.is_emptying_marker |= job.operations == [FileOperation::EmptyMarker];
         let completion = self.contents.submit(job);
         if queue != DiskQueue::Inline {
             self.schedule(cx, queue);
@@ -115,7 +131,11 @@ impl Disk {
 
     pub(super) fn crash(&mut self, cx: &mut Context, crash: Crash) {
         self.in_flight.clear();
+        self.is_emptying_marker = false;
+        self.is_marker_durable = false;
+
         match crash {
+            Crash::Kill if self.is_lost() => self.contents.power_loss(cx.rng.u64(..)),
             Crash::Kill => self.contents.kill(),
             Crash::PowerLoss => {
                 self.contents.power_loss(cx.rng.u64(..));
@@ -140,10 +160,26 @@ impl Disk {
             let Operation { queue, .. } = self.in_flight.pop_first().expect("an operation is due");
             match self.contents.step(queue) {
                 None => self.schedule(cx, queue),
-                Some(completion) => return Some(completion),
+                Some(completion) => {
+                    self.record_completion(&completion);
+                    return Some(completion);
+                }
             }
         }
         None
+    }
+
+    /// Applies the job that empties the file `running`, if this is its `completion`.
+    fn record_completion(&mut self, completion: &DiskCompletion) {
+        if completion.queue != DiskQueue::Sync {
+            return;
+        }
+
+        let was_emptying_marker = std::mem::take(&mut self.is_emptying_marker);
+        if was_emptying_marker && completion.result.is_ok() {
+            self.marker = Exposure::Restart;
+            self.is_marker_durable = true;
+        }
     }
 
     /// Chooses when the next operation of `queue` finishes.

@@ -200,8 +200,8 @@ fn release_after_disconnect_applies_on_the_node_that_the_client_has_reached() ->
     for raft in [false, true] {
         for fault in faults {
             // `start` expects node 0 to serve, but any node can win a Raft election.
-            let mut plan = Plan::scripted(3);
-            plan.config.raft = raft;
+            let plan = Plan::scripted(3);
+            let plan = if raft { plan.with_raft(3) } else { plan };
             let world = &mut World::new(plan, 0);
             world.run_for(10 * SECOND)?;
             let old = world.serving()[0];

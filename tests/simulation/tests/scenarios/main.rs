@@ -15,6 +15,7 @@ mod pauses;
 mod regressions;
 mod restarts;
 mod terms;
+mod volumes;
 
 use fairlock_engine::acl::{Credential, Permission, User};
 use fairlock_engine::config::Secret;

@@ -190,7 +190,7 @@ fn returning_client_does_not_end_wait_for_last_active_node() -> Result {
 #[test]
 fn grant_lost_with_power_returns_with_a_late_peer() -> Result {
     /// Enough for a power loss to destroy only some of them, which the test asserts.
-    const NEW_LOCKS: usize = 20;
+    const NEW_LOCKS: usize = 24;
     const ALL_LOCKS: usize = 1 + NEW_LOCKS;
     /// How late the network of node 1 comes up. It is between the two limits on the wait of node 0,
     /// `RETURNING_CLIENT_SECONDS` and `DISCOVERY_SECONDS`.
@@ -257,10 +257,11 @@ fn wall_clocks_decide_between_diverged_journals() -> Result {
         world.inject(Fault::Stop(1));
         world.run_for(5 * SECOND)?;
 
-        // A returning client ends the wait of node 0, which then grants a second lock.
+        // A returning client ends the wait of node 0, which grants a second lock after its pause.
         let hello = format!("H 1 seen={seen} auth=app:pw");
         let waited = seconds_until_serving(world, 0, &[hello])?;
         assert_eq!(waited, RETURNING_CLIENT_SECONDS);
+        world.run_for(DISCOVERY_SECONDS * SECOND)?;
         acquire_as_app(world, "new")?;
 
         // The nodes meet only after node 0 has restarted too.

@@ -17,11 +17,11 @@ fn report_term(world: &mut World, node: usize, term: u32) -> Result<String> {
 /// An active node that cannot write its next term hands off. If the standby is not ready at first,
 /// it must still take over later.
 #[test]
-fn full_disk_retries_failed_handoff() -> Result {
+fn read_only_disk_retries_failed_handoff() -> Result {
     let world = &mut pair()?;
 
     // Neither node can write a term above the reported one.
-    world.inject(Fault::Disk(0, DiskState::Failing(journal::Fault::Full)));
+    world.inject(Fault::Disk(0, DiskState::Failing(journal::Fault::ReadOnly)));
     world.inject(Fault::Disk(1, DiskState::Stalled));
     report_term(world, 0, HIGH_TERM)?;
     world.run_for(2 * SECOND)?;

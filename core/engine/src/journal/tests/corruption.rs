@@ -1,7 +1,7 @@
 //! Recovery from damaged and foreign files.
 
 use super::*;
-use crate::journal::format::SECTOR_BYTES;
+use crate::journal::format::{JournalFrame, SECTOR_BYTES};
 
 const SEGMENT: FileId = FileId::Segment(1);
 const SNAPSHOT: FileId = FileId::Snapshot(1);
@@ -187,5 +187,57 @@ fn other_node_is_rejected() {
         node.config.node = other;
         let error = node.recover(&files).unwrap_err();
         assert!(matches!(error.problem, FormatError::OtherNode(owner, _) if owner == "a:1"));
+    }
+}
+
+/// The payload of an entry contains the keys and values of clients, which can be any bytes.
+#[test]
+fn frames_inside_a_torn_entry_are_ignored() {
+    let (node, _) = populate(Durability::Write, ENTRIES);
+    let entry = |index, synced| JournalFrame::Entry {
+        position: Position {
+            index,
+            ..node.position
+        },
+        wall: 0,
+        synced,
+    };
+
+    // The inner frames are consecutive, and claim that later entries were fsynced.
+    let mut value = Vec::new();
+    for index in 1000..1003 {
+        entry(index, index).encode(b"inner", &mut value);
+    }
+    let mut torn = Vec::new();
+    entry(node.position.index + 1, 0).encode(&value, &mut torn);
+
+    // The rest of the write is missing, or reads as zeros.
+    for len in 0..torn.len() {
+        for zeros in [0, torn.len() - len] {
+            let recovered = recover_edited(&node, SEGMENT, |bytes| {
+                bytes.extend(&torn[..len]);
+                bytes.extend(vec![0; zeros]);
+            });
+            assert_eq!(recovered, Ok(node.position), "{len} bytes, {zeros} zeros");
+        }
+    }
+}
+
+/// A longer frame would cover the real frames after it, like a torn one.
+#[test]
+fn damaged_length_hides_no_later_entry() {
+    /// The offset of the length's third byte in a frame.
+    const LENGTH_BYTE: usize = 6;
+
+    let (node, ends) = populate(Durability::Write, ENTRIES);
+    let all_but_last_frame = ends.keys().take(ENTRIES as usize - 1);
+    for &start in all_but_last_frame {
+        for zeros in [0, SECTOR_BYTES] {
+            let recovered = recover_edited(&node, SEGMENT, |bytes| {
+                bytes[start + LENGTH_BYTE] ^= 1;
+                bytes.extend(vec![0; zeros]);
+            });
+            assert!(recovered.is_err(), "frame at {start}, {zeros} zeros");
+        }
     }
 }

@@ -48,8 +48,9 @@ fn write_error_discards_the_journal_until_retry() {
 fn persistent_errors_block_no_replies_and_leak_no_files() {
     /// Enough that a leak of one file per retry would far exceed [`MAX_FILES`].
     const RETRIES: u32 = 20;
-    /// The last durable snapshot and its segment, and the two files of one retry.
-    const MAX_FILES: usize = 4;
+    /// A snapshot and its segment each: the last durable ones, the written ones that a node keeps
+    /// while it rejects grants, and those of one retry.
+    const MAX_FILES: usize = 6;
 
     for durability in [Durability::Write, Durability::Fsync] {
         for fault in [Fault::Full, Fault::ReadOnly, Fault::SyncFails] {
@@ -61,10 +62,10 @@ fn persistent_errors_block_no_replies_and_leak_no_files() {
                 node.toggle(key);
                 node.settle();
 
-                assert_eq!(
-                    node.journal.rejects_grants(),
-                    durability == Durability::Fsync
-                );
+                // Only a full disk can store the marker of the failure.
+                let keeps_granting = durability == Durability::Write && fault == Fault::Full;
+                let is_rejecting = node.journal.is_failed() && !keeps_granting;
+                assert_eq!(node.journal.rejects_grants(), is_rejecting);
                 assert_eq!(node.journal.written_index(), node.position.index);
                 assert!(node.disk.files().len() <= MAX_FILES);
 
@@ -210,11 +211,62 @@ fn term_write_bypasses_stalled_snapshot_and_never_decreases() {
     }
 
     // A request for the stored term is written again, so it detects a failed disk.
-    node.disk.set_fault(Some(Fault::Full));
+    node.disk.set_fault(Some(Fault::ReadOnly));
     node.journal.persist_term(TERM);
     node.run(&[DiskQueue::Term]);
     assert!(matches!(node.journal.poll_term(), Some((TERM, Err(_)))));
 
     // Neither the lower term nor the failed write has changed the file.
     assert_eq!(node.recover_term(&node.disk.files()), Some(TERM));
+}
+
+#[test]
+fn term_is_overwritten_in_place_on_full_disk() {
+    /// It has more digits than the first term, so the file grows.
+    const TERM: u32 = 18_000_000;
+
+    let mut node = Harness::with_keys(Durability::Write, 0);
+
+    // There is no file to overwrite yet. The error names the first cause.
+    node.disk.set_fault(Some(Fault::Full));
+    node.journal.persist_term(0);
+    node.settle();
+    let failure = Err("no space left on device".to_owned());
+    assert_eq!(node.journal.poll_term(), Some((0, failure)));
+
+    for (term, fault) in [(0, None), (TERM, Some(Fault::Full))] {
+        node.disk.set_fault(fault);
+        node.journal.persist_term(term);
+        node.settle();
+        assert_eq!(node.journal.poll_term(), Some((term, Ok(()))));
+    }
+    for seed in 0..POWER_LOSSES {
+        let files = node.files_after_power_loss(seed);
+        assert_eq!(node.recover_term(&files), Some(TERM));
+    }
+}
+
+#[test]
+fn neither_grant_nor_discard_precedes_the_marker() {
+    let mut node = Harness::with_keys(Durability::Write, HELD_KEYS);
+    let written = node.position;
+
+    // The write fails, and the marker's fsync has yet to run.
+    node.disk.set_fault(Some(Fault::Full));
+    node.toggle(FREE_KEY);
+    node.run(&[]);
+    assert!(!node.journal.rejects_grants());
+    assert!(node.journal.synced_index() < node.position.index);
+    assert_eq!(node.after_kill(), written);
+
+    // It stalls, so the waiting grants fail. Other replies leave, and the files stay.
+    node.now.time = node.now.time.after(STALL_TIMEOUT);
+    node.run(&[]);
+    assert!(node.journal.rejects_grants());
+    assert_eq!(node.journal.written_index(), node.position.index);
+    assert_eq!(node.after_kill(), written);
+
+    node.settle();
+    assert!(!node.journal.rejects_grants());
+    assert_eq!(node.journal.synced_index(), node.position.index);
 }

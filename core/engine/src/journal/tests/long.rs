@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Enough entries that their space is worth a discard.
+/// Enough entries to fill several blocks of a disk.
 const MANY_ENTRIES: u32 = 1000;
 
 fn with_long_grant() -> Harness {
@@ -19,7 +19,7 @@ fn start_and_end_of_long_grant_are_fsynced() {
     let mut node = with_long_grant();
     assert!((0..POWER_LOSSES).all(|seed| node.after_power_loss(seed) == node.position));
 
-    // The reply does not wait, although the fsync does.
+    // The reply to the release does not wait, although the fsync does.
     node.toggle(0);
     node.settle();
     assert_eq!(node.journal.synced_index(), node.position.index);
@@ -56,6 +56,35 @@ fn slow_fsync_postpones_the_next() {
 }
 
 #[test]
+fn only_blocked_write_postpones_the_fsync_of_a_reply() {
+    const FSYNC_TIME: Millis = Millis(50);
+
+    for (blocked, wait) in [(Millis(0), None), (FSYNC_TIME, Some(Millis(200)))] {
+        let mut node = Harness::with_keys(Durability::Write, 0);
+        node.toggle(0);
+        node.journal.request_long_sync(node.position.index);
+        node.run(&[]);
+        let sync_end = node.now.time.after(FSYNC_TIME);
+
+        // The entry of the next reply is written during that fsync.
+        node.toggle(1);
+        node.journal.request_long_sync(node.position.index);
+        let append = node.poll_job().unwrap();
+        node.now.time = node.now.time.after(blocked);
+        node.submit(append);
+
+        node.now.time = sync_end;
+        node.settle();
+        if let Some(wait) = wait {
+            assert!(node.journal.durable_index() < node.position.index);
+            assert_eq!(node.expire_timer(), wait);
+            node.settle();
+        }
+        assert_eq!(node.journal.durable_index(), node.position.index);
+    }
+}
+
+#[test]
 fn small_journal_is_kept_for_long_grant() {
     let mut node = with_long_grant();
     let written = node.position;
@@ -70,12 +99,15 @@ fn small_journal_is_kept_for_long_grant() {
     assert_eq!(node.after_kill(), written);
 }
 
+/// A discard need not make room for a new snapshot, because another user may have used the disk's
+/// reserve.
 #[test]
-fn large_journal_makes_room_for_long_grant() {
+fn large_journal_is_kept_for_long_grant_on_full_disk() {
     for restarts in [false, true] {
         let mut node = with_long_grant();
         (0..MANY_ENTRIES).for_each(|_| node.toggle(FREE_KEY));
         node.settle();
+        let written = node.position;
 
         node.disk.set_fault(Some(Fault::Full));
         if restarts {
@@ -83,19 +115,18 @@ fn large_journal_makes_room_for_long_grant() {
             node.promote();
         }
         node.toggle(FREE_KEY);
-        node.run(&[]);
-        assert_eq!(node.after_kill(), Position::default());
-
-        // The discard has freed space, and the retry needs no timer.
-        node.disk.set_fault(None);
         node.settle();
-        assert_eq!(node.journal.exposure(), Exposure::PowerLoss);
-        assert_eq!(node.after_power_loss(0), node.position);
+        assert_eq!(node.after_kill(), written);
+
+        // The release of the long grant lets the node discard the files.
+        node.toggle(0);
+        node.settle();
+        assert_eq!(node.after_kill(), Position::default());
     }
 }
 
 #[test]
-fn large_journal_is_kept_unless_disk_is_full() {
+fn journal_is_kept_after_failed_fsync() {
     let mut node = with_long_grant();
     (0..MANY_ENTRIES).for_each(|_| node.toggle(FREE_KEY));
     node.settle();

@@ -81,9 +81,7 @@ impl LockTable {
             } => {
                 let slot = self.resolve(hash, &key, RequestState::Holding(token))?;
                 if lease != self.requests[slot].lease {
-                    self.uncount_if_long(slot);
-                    self.requests[slot].lease = lease;
-                    self.count_if_long(slot);
+                    self.change_lease(slot, lease);
                 }
                 self.set_lease(slot, lease, now.after(remaining));
             }

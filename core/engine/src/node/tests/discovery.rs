@@ -71,6 +71,25 @@ fn wait_after_restart(disk: &MemoryDisk, tokens: &[u64]) -> u64 {
 }
 
 #[test]
+fn wait_that_ends_early_becomes_a_pause_of_grants() {
+    let server = &mut start();
+    let token = grant(server, "A held 30 -");
+
+    let seed = 1;
+    let server = &mut Harness::recover(config(), Durability::Write, seed, server.disk.clone());
+    request(server, &format!("H 1 seen={token}"));
+    server.advance(EARLY * SECOND);
+    assert_eq!(request(server, &format!("K held {token} 30")), "K held ok");
+
+    // The absent peer may have granted any key.
+    server.advance((FULL - EARLY) * SECOND - 1);
+    let reply = request(server, "A other 30 -");
+    assert!(reply.contains("grants are paused"), "{reply}");
+    server.advance(2);
+    grant(server, "A other 30 -");
+}
+
+#[test]
 fn token_that_the_journal_has_lost_keeps_the_node_waiting() {
     let server = &mut start();
     let without_grants = server.disk.clone();

@@ -1,6 +1,7 @@
 //! The pause of grants after a restart that may have lost some (Durability 9).
 
 use super::harness::{HANDOFF, Harness, Pair, SETTLE, STARTUP, assert_prefix, asynchronous};
+use crate::cluster::Membership;
 use crate::journal::{DiskQueue, Durability, Exposure, Fault, MemoryDisk};
 use crate::{Config, Input, Output};
 
@@ -166,13 +167,34 @@ fn pause_survives_handoff_and_failover() {
 }
 
 #[test]
-fn synced_node_takes_over_without_pause() {
+fn winner_pauses_if_a_peer_may_lack_grants() {
     let mut pair = Pair::new(|config| {
         asynchronous(config);
         let is_second = config.cluster.membership.own_id().0 == 1;
         config.cluster.may_lack_grants = is_second;
     });
-    pair.run(STARTUP);
+    pair.run(PAUSE - 1);
+    assert_paused(&mut pair.nodes[0]);
+
+    pair.run(2);
+    let client = pair.nodes[0].connect();
+    pair.nodes[0].acquire(client, "A k 30 -");
+}
+
+#[test]
+fn synced_node_takes_over_without_pause() {
+    let mut pair = Pair::new(asynchronous);
+    pair.isolate(0);
+    pair.nodes[0].advance(SETTLE + STARTUP);
+
+    // The second node starts after power loss, when the first one is already active.
+    let mut config = Config::default();
+    config.cluster.membership = Membership::new(["a:1", "b:1"], "b:1").expect("membership");
+    config.cluster.may_lack_grants = true;
+    asynchronous(&mut config);
+    pair.nodes[1] = Harness::new(config, Durability::Write);
+    pair.blocked.clear();
+    pair.run(SETTLE);
     assert_eq!(pair.nodes[1].exposure, Some(Exposure::PowerLoss));
 
     pair.nodes[0].input(Input::Shutdown);

@@ -64,13 +64,19 @@ fn verify(server: &mut Harness, tokens: Tokens) {
     // The writer is granted the lock once both readers have left, and keeps its value.
     assert_eq!(request(&format!("R rw {first_reader}")), "R rw ok");
     let replies = request(&format!("R rw {second_reader}"));
-    assert!(replies.ends_with(" #5.1\nR rw ok"), "{replies}");
+    assert!(
+        replies.starts_with("R rw ok\nA rw ") && replies.ends_with(" #5.1"),
+        "{replies}"
+    );
     let leader = request("O rw #8");
     assert!(leader.ends_with(" value=writer #8"), "{leader}");
 
     // The semaphore's waiter fits once the first permit is released.
     let replies = request(&format!("R sem {first_permit}"));
-    assert!(replies.ends_with(" #7.1\nR sem ok"), "{replies}");
+    assert!(
+        replies.starts_with("R sem ok\nA sem ") && replies.ends_with(" #7.1"),
+        "{replies}"
+    );
 
     // Requests 4 and 7 now hold weights of 3 and 2. `limit` and `weight` describe the older one.
     let state = request("I sem");
@@ -158,9 +164,9 @@ fn grants_and_lists_many_readers() {
 
     let mut server = Harness::start(|_| {});
     let client = server.connect();
-    let writer = server.acquire(client, "A k 60 0");
+    let writer = server.acquire(client, "A k 30 0");
     for _ in 0..READERS {
-        server.request(client, "A k 60 0 mode=shared");
+        server.request(client, "A k 30 0 mode=shared");
     }
 
     // The release grants one batch, and later steps grant the rest.

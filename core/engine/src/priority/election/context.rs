@@ -36,6 +36,8 @@ pub(super) struct ElectionContext {
     pub(super) has_journal: bool,
     /// The replica that was recovered from the journal, if any.
     pub(super) recovered: Option<ReplicaStatus>,
+    /// Whether that journal may lack grants that have yet to expire.
+    pub(super) may_lack_grants: bool,
     /// When a client that already had a token first connected.
     pub(super) client_returned_at: Option<Time>,
     /// Whether a client has reported a token that is newer than the replica.
@@ -150,6 +152,8 @@ impl ElectionContext {
             recovered: self.recovered == Some(self.replica),
             eligible: self.disk.is_healthy() && !self.excluded && state != NodeState::Leaving,
             overloaded: self.overloaded,
+            journal_failed: self.disk.has_journal_failed(),
+            may_lack_grants: self.may_lack_grants,
         }
     }
 }

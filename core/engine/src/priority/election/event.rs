@@ -1,8 +1,10 @@
 //! The election's inputs and outputs.
 
 use crate::cluster::{HandoffError, NodeId};
+use crate::journal::JournalCondition;
 use crate::log::Position;
 use crate::priority::message::{ElectionMessage, ReplicaStatus};
+use crate::time::Time;
 use fairlock_protocol::Role;
 
 /// An input to the election.
@@ -19,7 +21,10 @@ pub enum ElectionEvent {
     /// The term could not be written.
     TermFailed(u32),
     /// The journal started or stopped rejecting grants.
-    JournalFailed(bool),
+    JournalChanged(JournalCondition),
+    /// Whether this node's last process may have made grants that its journal lacks, and that have
+    /// yet to expire (Durability 9).
+    MayLackGrants(bool),
     /// Whether half of the term's tokens are used. The node keeps serving while it advances.
     LowOnTokens(bool),
     /// Whether to advance the term, because an absent peer may have used a later term (Fencing
@@ -117,6 +122,8 @@ pub enum Effect {
         /// The end of the candidate's log.
         position: Position,
     },
+    /// Make the promotion that follows pause grants until this time (Durability 9).
+    PauseGrants(Time),
     /// Become the active node, and append an entry in the new term.
     Promote {
         /// The term for new tokens. It is already persisted.

@@ -4,6 +4,7 @@
 //! above every term it knows. Unlike in Raft, a higher term does not depose the active node, which
 //! advances past it instead.
 
+use crate::journal::JournalCondition;
 use crate::locks::MAX_TERM;
 use crate::time::Time;
 use fairlock_protocol::Millis;
@@ -123,13 +124,17 @@ pub(super) struct DiskHealth {
     writing: Option<PendingWrite>,
     /// When to test the disk with another write. It is set only while term writes fail.
     retry_at: Option<Time>,
-    /// The journal rejects grants, which also makes the disk unhealthy (Durability 6).
-    pub(super) journal_failed: bool,
+    /// A journal that rejects all grants also makes the disk unhealthy (Durability 6).
+    pub(super) journal: JournalCondition,
 }
 
 impl DiskHealth {
     pub(super) fn is_healthy(&self) -> bool {
-        self.retry_at.is_none() && !self.journal_failed
+        self.retry_at.is_none() && self.journal != JournalCondition::RejectsGrants
+    }
+
+    pub(super) fn has_journal_failed(&self) -> bool {
+        self.journal != JournalCondition::Working
     }
 
     /// Sets the deadline for the write of `term`, unless an earlier write already has a deadline.

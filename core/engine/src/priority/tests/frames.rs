@@ -81,6 +81,24 @@ fn rejects_indirect_reply_from_impossible_node() {
     assert_eq!(decode(MAX_NODE + 1), Err(PeerFrameError::InvalidField));
 }
 
+#[test]
+fn heartbeat_of_an_earlier_release_has_its_new_fields_unset() {
+    /// `journal_failed` and `may_lack_grants`.
+    const NEW_FIELDS: usize = 2;
+
+    let heartbeat = message::Heartbeat {
+        overloaded: true,
+        ..Default::default()
+    };
+    let frame = Frame::Election(ElectionMessage::Heartbeat(heartbeat));
+    let body = postcard::to_vec(&frame).unwrap();
+    let body = &body[..body.len() - NEW_FIELDS];
+
+    let mut input = BytesMut::from(&(body.len() as u32).to_le_bytes()[..]);
+    input.extend_from_slice(body);
+    assert_eq!(Frame::decode(&mut input, body.len()), Ok(Some(frame)));
+}
+
 /// A later release can append fields to a frame, and still run in one cluster with this release.
 #[test]
 fn frame_may_gain_last_fields() {

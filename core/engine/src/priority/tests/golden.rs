@@ -48,6 +48,8 @@ fn frames_are_unchanged() {
         recovered: false,
         eligible: true,
         overloaded: false,
+        journal_failed: false,
+        may_lack_grants: false,
     };
     let probe = RelayedProbe { origin: from, target: to, round };
     samples.add_enum("Message", [
@@ -60,6 +62,8 @@ fn frames_are_unchanged() {
         ElectionMessage::IndirectReply(probe),
         ElectionMessage::Reply { round },
     ]);
+
+    samples.strip_added_fields(r"Message \x00", 2);
 
     let request = SyncRequest { round, position: end, snapshot: true, has_grants: false, split_brain: true };
     let payload = Bytes::from("records");

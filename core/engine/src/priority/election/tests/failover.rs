@@ -3,6 +3,7 @@
 //! The first entry of `promotions()` is always node 0's promotion at the start of the cluster.
 
 use super::scenario::*;
+use crate::time::Time;
 
 /// A short time. I/O is instant in the model, so this covers all that does not wait for a timer.
 const MOMENT: u64 = 100;
@@ -211,6 +212,20 @@ fn candidate_fetches_missed_entries() {
 }
 
 #[test]
+fn catch_up_waits_longer_for_a_peer_that_is_ahead() {
+    let mut sim = lagging_standby();
+    sim.node(Crash, 0);
+    sim.until(|sim| sim.election(1).node_state() == NodeState::Candidate);
+
+    // The answer of node 2 takes longer than a heartbeat interval, as behind a backlog.
+    sim.node(Pause, 2);
+    sim.always(2 * HEARTBEAT_INTERVAL, |sim| !sim.is_active(1));
+
+    sim.step(Step::Resume(2));
+    assert!(sim.until_serving(1) <= HEARTBEAT_INTERVAL);
+}
+
+#[test]
 fn waits_for_merge_if_catch_up_times_out() {
     /// An arbitrary part of the wait for the merge.
     const WAITED: u64 = 150;
@@ -219,12 +234,15 @@ fn waits_for_merge_if_catch_up_times_out() {
     sim.node(Crash, 0);
     sim.until(|sim| sim.election(1).node_state() == NodeState::Candidate);
 
-    // Node 2 stops before it has sent the missed entry. The catch-up times out after a heartbeat
-    // interval. Node 1 is then promoted, but waits up to a failure timeout for node 2's merge.
+    // Node 2 stops before it has sent the missed entry, but seems to stay alive. The catch-up times
+    // out after a failure timeout. Node 1 is then promoted, but waits up to another one for node
+    // 2's merge.
     sim.node(Pause, 2);
-    sim.always(HEARTBEAT_INTERVAL + WAITED, |sim| {
-        sim.world.serving().is_empty()
-    });
+    let (_, heartbeat, _) = sim.election(1).peers(Time(0)).last().expect("node 2");
+    for millis in [FAILURE_TIMEOUT / 2, FAILURE_TIMEOUT / 2 + WAITED] {
+        sim.inject_heartbeat(2, 1, heartbeat);
+        sim.always(millis, |sim| sim.world.serving().is_empty());
+    }
     assert!(sim.is_active(1));
 
     // The merge ends that wait early.

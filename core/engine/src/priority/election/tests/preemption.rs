@@ -1,6 +1,7 @@
 //! Preemption, by which a node with a higher priority takes the active role back, and its backoff.
 
 use super::scenario::*;
+use crate::journal::JournalCondition;
 
 #[test]
 fn preempts_after_delay() {
@@ -81,9 +82,12 @@ fn failing_journal_delays_preemption() {
     let mut sim = Scenario::converged(2);
     // Each failure doubles the delay.
     for factor in [2, 4, 8] {
-        sim.inject(0, ElectionEvent::JournalFailed(true));
+        sim.inject(
+            0,
+            ElectionEvent::JournalChanged(JournalCondition::RejectsGrants),
+        );
         sim.until_serving(1);
-        sim.inject(0, ElectionEvent::JournalFailed(false));
+        sim.inject(0, ElectionEvent::JournalChanged(JournalCondition::Working));
         let elapsed = sim.until_serving(0);
         assert_eq!(elapsed, factor * PREEMPT_DELAY);
     }

@@ -4,8 +4,6 @@ use super::scenario::*;
 
 /// The wait for absent peers once a client has returned.
 const RESTART_GRACE: u64 = 5000;
-/// How long a node with an empty journal waits for peers that refuse connections.
-const SHORT_DISCOVERY_TIMEOUT: u64 = 3 * FAILURE_TIMEOUT;
 /// The incarnation in an injected heartbeat. No process of the model has it.
 const UNKNOWN_INCARNATION: u64 = 99;
 
@@ -304,7 +302,7 @@ fn empty_node_waits_for_journals() {
 
     // The others return while the empty node is still waiting.
     sim.node(StartWiped, 2);
-    sim.run(SHORT_DISCOVERY_TIMEOUT - FAILURE_TIMEOUT);
+    sim.run(DISCOVERY_TIMEOUT - FAILURE_TIMEOUT);
     sim.node(Start, 0);
     sim.node(Start, 1);
 
@@ -320,5 +318,5 @@ fn empty_node_serves_alone_after_discovery() {
     sim.world.journals = true;
     sim.node(Start, 2);
     let elapsed = sim.until_serving(2);
-    assert_eq!(elapsed, SHORT_DISCOVERY_TIMEOUT);
+    assert_eq!(elapsed, DISCOVERY_TIMEOUT);
 }

@@ -6,12 +6,13 @@
 //! | grant, renewal, attach | written, and fsynced and acknowledged by standbys where configured |
 //! | any other | written |
 //!
-//! The replies in the second row start a lease, and are called *lease replies*.
+//! The replies in the second row start a lease, and are called *lease replies*. One that confirms a
+//! long grant then also waits in the [`FsyncLane`], until that grant is durable.
 //!
 //! The replies of one step are staged until the step's log entry has gone to the journal. Normally
 //! they all leave then, in order. Those that must wait longer move to a [`Lane`], and others can
-//! overtake them. A connection's replies to one opcode always stay in order, which is how clients
-//! match untagged replies.
+//! overtake them. A connection's replies to one opcode and key always stay in order, which is how
+//! clients match untagged replies.
 //!
 //! The cluster mode decides what is safe, and reports it as [`Watermarks`]. The table shows
 //! priority mode. In Raft mode, every result waits for its batch to commit, and that commit is
@@ -21,76 +22,29 @@
 //! The gate also applies backpressure. It counts the bytes that it holds for each connection, which
 //! include a *charge* for the records that the connection has caused. A charge waits like a grant.
 
+mod fsync_lane;
+mod lane;
+mod reply;
+
+pub(crate) use reply::UnsentGrant;
+
 use crate::cluster::{ServingState, WaitingReplies};
-use crate::locks::GrantId;
 use crate::metrics::{Counters, RequestOutcome};
 use crate::protection::ProtectionLog;
 use crate::replication::Watermarks;
-use crate::reply::{Subject, is_table_result, request_opcode};
+use crate::reply::{is_table_result, request_opcode};
 use crate::socket::SocketId;
 use crate::store::Store;
 use crate::time::Time;
-use bytes::BytesMut;
-use fairlock_protocol::{ErrorCode, Millis, Opcode, Reply};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-
-/// The number of replies for which an empty queue keeps its memory.
-const RETAINED_CAPACITY: usize = 2048;
-/// The number of bytes that the empty stage keeps for encoded lines.
-const RETAINED_BYTES: usize = 128 << 10;
-/// The number of replies that may leave a lane between two timeouts, which bounds a step. A lane
-/// that reaches it is *throttled*: the gate requests an immediate timeout, which resets the count.
-const POPS_PER_TIMEOUT: usize = 4096;
-/// The size of the allocations that delayed replies share.
-const ARENA_BYTES: usize = 16 << 10;
-
-/// A grant that has not been sent to the client yet. It accompanies the reply as far as the socket,
-/// so that the grant can be revoked if the reply is never sent (Locks 9).
-#[derive(Clone, Copy)]
-pub(crate) struct UnsentGrant {
-    pub(crate) grant: GrantId,
-    /// The engine's [`promotions`](crate::locks::Engine::promotions) at the time of the reply.
-    pub(crate) promotions: u32,
-    /// The time of the grant, if it went to a waiter. It is only used for a metric.
-    pub(crate) dequeued_at: Option<Time>,
-}
-
-/// Selects the watermark that a reply waits for.
-#[derive(Clone, Copy)]
-enum ReplyKind {
-    /// A reply that does not come from the lock table.
-    Other,
-    /// The result of an operation on the lock table that starts no lease.
-    Result,
-    /// A reply that starts a lease. It can still become an error or a redirect.
-    ///
-    /// Only a grant has an [`UnsentGrant`]. If the reply to a renewal or an attach is not sent,
-    /// nothing is revoked, and the lease is left to expire.
-    Lease(Option<UnsentGrant>),
-    /// Not a real reply, but the size of records that the connection has caused. It counts towards
-    /// backpressure until those records are safe. Its line is empty.
-    Charge(usize),
-}
-
-/// Where a reply was when it left the gate.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Origin {
-    /// It left in the step that created it.
-    Stage,
-    /// It was delayed.
-    Lane,
-}
-
-/// Names one of the two lanes of a [`CommitGate`].
-#[derive(Clone, Copy)]
-enum LaneKind {
-    Slow,
-    Main,
-}
+use fairlock_protocol::{KeyRef, Millis, Opcode, Reply, Token};
+use fsync_lane::FsyncLane;
+use lane::{Lane, ReplyStage};
+use reply::{GatedReply, LaneKind, Origin, ReplyKind};
+use std::collections::BTreeSet;
 
 /// Which replies must stay at the gate in the node's current state, even if they are ready.
 struct Blocked {
-    /// Whether the whole slow lane stays.
+    /// Whether the whole slow lane stays, and with it the fsync lane.
     slow_lane: bool,
     /// Whether the lease replies of the current step stay.
     staged_lease_replies: bool,
@@ -122,220 +76,6 @@ impl Blocked {
     }
 }
 
-/// A reply at the gate. The stage or its lane stores the encoded line.
-struct GatedReply {
-    socket: SocketId,
-    /// The opcode of the request, which selects the lane. A charge has none.
-    opcode: Option<Opcode>,
-    /// The log entry or Raft batch that has the latest change as of this reply.
-    index: u64,
-    /// The length of the encoded line.
-    len: usize,
-    kind: ReplyKind,
-}
-
-impl GatedReply {
-    /// Returns the bytes that count towards backpressure.
-    fn size(&self) -> usize {
-        match self.kind {
-            ReplyKind::Other | ReplyKind::Result | ReplyKind::Lease(_) => self.len,
-            ReplyKind::Charge(bytes) => bytes,
-        }
-    }
-
-    fn starts_lease(&self) -> bool {
-        matches!(self.kind, ReplyKind::Lease(_))
-    }
-
-    /// Returns whether the reply depends on the state of the lock table. That includes lease
-    /// replies and charges.
-    fn reveals_table(&self) -> bool {
-        !matches!(self.kind, ReplyKind::Other)
-    }
-
-    /// Returns whether the wait for the watermarks is over. That is also the case for a lease reply
-    /// that is certain to fail, which [`Self::settle_lease_reply`] then replaces with an error.
-    fn is_ready(&self, watermarks: &Watermarks) -> bool {
-        match self.kind {
-            ReplyKind::Other => self.index <= watermarks.others,
-            ReplyKind::Result => self.index <= watermarks.results,
-            ReplyKind::Lease(_) | ReplyKind::Charge(_) => {
-                self.index <= watermarks.leases || self.index > watermarks.failed_after
-            }
-        }
-    }
-
-    fn unsent_grant(&self) -> Option<UnsentGrant> {
-        match self.kind {
-            ReplyKind::Lease(unsent) => unsent,
-            _ => None,
-        }
-    }
-
-    /// Returns the lane in which the reply waits if it cannot leave, or `None` if it never waits.
-    fn lane(&self, watermarks: &Watermarks) -> Option<LaneKind> {
-        if watermarks.is_final {
-            return Some(LaneKind::Main);
-        }
-
-        match self.opcode {
-            Some(Opcode::Hello | Opcode::Ping | Opcode::Status) => None,
-            Some(Opcode::Acquire | Opcode::Renew | Opcode::Attach) => Some(LaneKind::Slow),
-            None if matches!(self.kind, ReplyKind::Charge(_)) => Some(LaneKind::Slow),
-            _ => Some(LaneKind::Main),
-        }
-    }
-
-    /// Settles a lease reply that is about to leave. Returns the error or redirect that replaces
-    /// `line` if the lease can no longer be confirmed. Returns `None` to send `line` unchanged.
-    ///
-    /// It also changes the table: it schedules the revocation of a grant that the journal has
-    /// failed to store, and restarts the lease of a delayed grant.
-    fn settle_lease_reply<'a>(
-        &self,
-        line: &'a [u8],
-        now: Time,
-        store: &'a mut Store,
-        origin: Origin,
-    ) -> Option<Reply<'a>> {
-        let ReplyKind::Lease(unsent) = self.kind else {
-            return None;
-        };
-
-        // Failures are rare, so the line is parsed again instead of storing every reply's key.
-        let subject = || Subject::of_lease(line);
-        let grant = unsent.map(|unsent| unsent.grant);
-        let delayed_grant = grant.filter(|_| origin == Origin::Lane);
-        if let Some(grant) = delayed_grant {
-            store.engine.stop_withholding(now, grant);
-        }
-
-        // The next active node may lack this change, so the client must repeat its request there.
-        if !store.engine.is_active() {
-            return Some(subject().redirect(store.cluster.redirect_address()));
-        }
-
-        if store.journal.rejects_grants() && self.index > store.journal.synced_index() {
-            // The client never receives this token and so cannot release the grant. Revoke the
-            // grant instead (Durability 6).
-            if let Some(grant) = grant
-                && let Some(owner) = store.engine.table().owner_of(grant).cloned()
-            {
-                store.engine.revoke_undelivered(now, &owner, grant);
-            }
-            return Some(subject().journal_failure());
-        }
-
-        // Time at the gate does not count against a grant, so its lease starts again. A renewal or
-        // an attach has no `grant`, and is sent unchanged.
-        if let Some(grant) = delayed_grant {
-            let still_held = store.engine.restart_lease(now, grant);
-            if !still_held {
-                let text = "the grant ended before it was replicated";
-                return Some(subject().error(ErrorCode::Unavailable, text));
-            }
-        }
-
-        None
-    }
-}
-
-/// The replies of the current step. Their lines are encoded one after the other.
-#[derive(Default)]
-struct ReplyStage {
-    replies: Vec<GatedReply>,
-    lines: Vec<u8>,
-    /// The total size of the replies, including charges.
-    bytes: usize,
-}
-
-impl ReplyStage {
-    /// Removes all replies, and passes each to `visit` with its line.
-    fn drain(&mut self, mut visit: impl FnMut(GatedReply, &[u8])) {
-        let mut lines = &self.lines[..];
-        for reply in self.replies.drain(..) {
-            let (line, rest) = lines.split_at(reply.len);
-            lines = rest;
-            visit(reply, line);
-        }
-
-        self.bytes = 0;
-        self.lines.clear();
-        self.lines.shrink_to(RETAINED_BYTES);
-        self.replies.shrink_to(RETAINED_CAPACITY);
-    }
-}
-
-struct DelayedReply {
-    /// When the reply entered its lane.
-    since: Time,
-    reply: GatedReply,
-    line: BytesMut,
-}
-
-/// A queue of delayed replies.
-#[derive(Default)]
-struct Lane {
-    replies: VecDeque<DelayedReply>,
-    /// The allocation from which the next lines are split off.
-    arena: BytesMut,
-    /// The total size of each connection's replies. No reply has size 0, so this also shows whether
-    /// a connection has any.
-    bytes: BTreeMap<SocketId, usize>,
-    /// The number of replies that have left since the last timeout; see [`POPS_PER_TIMEOUT`].
-    popped: usize,
-}
-
-impl Lane {
-    fn bytes(&self, socket: SocketId) -> usize {
-        self.bytes.get(&socket).copied().unwrap_or(0)
-    }
-
-    fn push(&mut self, now: Time, reply: GatedReply, line: &[u8]) {
-        if self.arena.capacity() < line.len() {
-            self.arena = BytesMut::with_capacity(ARENA_BYTES);
-        }
-        self.arena.extend_from_slice(line);
-        let line = self.arena.split();
-
-        *self.bytes.entry(reply.socket).or_default() += reply.size();
-        self.replies.push_back(DelayedReply {
-            since: now,
-            reply,
-            line,
-        });
-    }
-
-    fn is_throttled(&self) -> bool {
-        self.popped >= POPS_PER_TIMEOUT && !self.replies.is_empty()
-    }
-
-    /// Removes the first reply if it is ready and the lane is not throttled.
-    ///
-    /// The replies of a leadership that has ended are exempt from throttling. They must all leave
-    /// now, because the watermarks of the next leadership would not describe their indexes.
-    fn pop(&mut self, watermarks: &Watermarks) -> Option<(GatedReply, BytesMut)> {
-        let reply = &self.replies.front()?.reply;
-        let throttled = self.is_throttled() && reply.index >= watermarks.ended_before;
-        if throttled || !reply.is_ready(watermarks) {
-            return None;
-        }
-
-        self.popped += 1;
-        let DelayedReply { reply, line, .. } = self.replies.pop_front()?;
-
-        match self.bytes(reply.socket) - reply.size() {
-            0 => self.bytes.remove(&reply.socket),
-            bytes => self.bytes.insert(reply.socket, bytes),
-        };
-        if self.replies.is_empty() {
-            self.replies.shrink_to(RETAINED_CAPACITY);
-        }
-
-        Some((reply, line))
-    }
-}
-
 /// The last checks on the replies that leave the gate in one [`CommitGate::flush`].
 struct GateExit<'a, F> {
     now: Time,
@@ -343,6 +83,7 @@ struct GateExit<'a, F> {
     counters: &'a mut Counters,
     watermarks: &'a Watermarks,
     protection: &'a mut ProtectionLog,
+    last_lease_sent: &'a mut Option<Time>,
     /// Passes a line to its connection.
     send: F,
     /// The connections that have lost a reply, because its outcome is unknown.
@@ -375,13 +116,28 @@ impl<F: FnMut(SocketId, &[u8], Option<UnsentGrant>)> GateExit<'_, F> {
         if reply.starts_lease() {
             let is_protected = reply.index <= self.watermarks.warn_after;
             self.protection.record(self.now, is_protected);
+            *self.last_lease_sent = Some(self.now);
 
             // Other replies are counted when they are staged, but this one could fail until now.
             self.counters
                 .record_outcome(reply.opcode, RequestOutcome::Ok);
         }
 
+        let line = match reply.kind {
+            ReplyKind::Barrier => &[],
+            _ => line,
+        };
         (self.send)(reply.socket, line, reply.unsent_grant());
+    }
+
+    /// Keeps a staged grant from expiring, because its reply must wait. A final commit cannot
+    /// restart the lease, which therefore keeps running.
+    fn withhold(&mut self, reply: &GatedReply) {
+        if let Some(unsent) = reply.unsent_grant()
+            && !self.watermarks.is_final
+        {
+            self.store.engine.withhold(unsent.grant);
+        }
     }
 }
 
@@ -391,7 +147,8 @@ impl<F: FnMut(SocketId, &[u8], Option<UnsentGrant>)> GateExit<'_, F> {
 ///
 /// - Every reply is either staged or in one lane. A flush empties the stage.
 /// - Replies leave a lane only from its front, and a staged reply never overtakes one of its own
-///   connection in its lane.
+///   connection in its lane. The exception is the fsync lane, which keeps only the order of a
+///   connection's replies for one key.
 /// - Unless commits are final, a lease reply is checked again when it leaves, because the node may
 ///   have stepped down or its journal may have failed since the engine decided it.
 /// - If commits are final, the slow lane is empty, so each connection's replies leave in order.
@@ -408,10 +165,15 @@ pub(crate) struct CommitGate {
     latest_result: u64,
     /// The index of the latest lease reply or charge.
     latest_lease: u64,
+    /// The highest index for whose fsync the reply to a long grant has waited.
+    latest_long_grant: u64,
+    last_lease_sent: Option<Time>,
     /// Delayed replies to acquires, renewals and attaches, with the charges and the notifications
     /// of ended grants. They have their own lane, so that a slow fsync or standby does not delay
     /// the replies to other requests, such as releases.
     slow_lane: Lane,
+    /// The replies that have passed the slow lane, but wait for the fsync of a long grant.
+    fsync_lane: FsyncLane,
     /// All other delayed replies or, if commits are final, all delayed replies.
     main_lane: Lane,
 }
@@ -439,17 +201,19 @@ impl CommitGate {
         } else {
             ReplyKind::Other
         };
-        self.encode(socket, store.latest_index(), reply, kind);
+        self.encode(socket, store.latest_index(), reply, kind, None);
     }
 
     /// Stages a grant, or a successful renewal or attach, and requests the fsync that it may need.
-    /// `unsent_grant` must be set for a grant, and only for a grant.
+    /// `unsent_grant` must be set for a grant, and only for a grant. `long_grant` is the token if
+    /// the reply confirms a lease or `min_hold` that is long (Durability 8).
     pub(crate) fn push_lease(
         &mut self,
         store: &mut Store,
         socket: SocketId,
         reply: &Reply<'_>,
         unsent_grant: Option<UnsentGrant>,
+        long_grant: Option<Token>,
     ) {
         // `Subject::of_lease` panics on any other reply. It runs only if a lease reply fails, which
         // is rare, so check every reply here.
@@ -465,11 +229,59 @@ impl CommitGate {
         let index = store.latest_index();
         store.journal.request_sync(index);
         self.latest_lease = index;
-        self.encode(socket, index, reply, ReplyKind::Lease(unsent_grant));
+
+        let unsynced = long_grant.and_then(|token| store.unsynced_index(token));
+        if let Some(unsynced) = unsynced {
+            store.journal.request_long_sync(unsynced);
+            self.latest_long_grant = self.latest_long_grant.max(unsynced);
+        }
+        self.encode(
+            socket,
+            index,
+            reply,
+            ReplyKind::Lease(unsent_grant),
+            unsynced,
+        );
+    }
+
+    /// Returns whether any reply may still wait for the fsync of a long grant.
+    #[inline]
+    pub(crate) fn awaits_long_sync(&self, store: &Store) -> bool {
+        self.latest_long_grant > store.journal.durable_index()
+            || self.fsync_lane.oldest_since().is_some()
+    }
+
+    /// Keeps the connection's next replies for `key` behind its replies for `previous`, also if
+    /// those wait for the fsync of a long grant.
+    pub(crate) fn push_barrier(
+        &mut self,
+        store: &Store,
+        socket: SocketId,
+        previous: KeyRef<'_>,
+        key: KeyRef<'_>,
+    ) {
+        let line = [&previous.encoded()[..], b" ", &key.encoded()].concat();
+        self.staged.lines.extend_from_slice(&line);
+
+        self.stage(GatedReply {
+            socket,
+            opcode: Some(Opcode::Acquire),
+            index: store.latest_index(),
+            unsynced: 0,
+            len: line.len(),
+            kind: ReplyKind::Barrier,
+        });
     }
 
     #[inline(always)]
-    fn encode(&mut self, socket: SocketId, index: u64, reply: &Reply<'_>, kind: ReplyKind) {
+    fn encode(
+        &mut self,
+        socket: SocketId,
+        index: u64,
+        reply: &Reply<'_>,
+        kind: ReplyKind,
+        unsynced: Option<u64>,
+    ) {
         let start = self.staged.lines.len();
         reply.encode(&mut self.staged.lines);
 
@@ -477,6 +289,7 @@ impl CommitGate {
             socket,
             opcode: request_opcode(reply),
             index,
+            unsynced: unsynced.unwrap_or(0),
             len: self.staged.lines.len() - start,
             kind,
         });
@@ -493,6 +306,7 @@ impl CommitGate {
             socket,
             opcode: None,
             index,
+            unsynced: 0,
             len: 0,
             kind: ReplyKind::Charge(bytes),
         });
@@ -518,12 +332,17 @@ impl CommitGate {
     /// Returns the size of the replies and charges for `socket` that the last [`Self::flush`] held
     /// back.
     pub(crate) fn delayed_bytes(&self, socket: SocketId) -> usize {
-        self.slow_lane.bytes(socket) + self.main_lane.bytes(socket)
+        self.slow_lane.bytes(socket) + self.fsync_lane.bytes(socket) + self.main_lane.bytes(socket)
+    }
+
+    /// Returns when the last grant, renewal or attach was confirmed.
+    pub(crate) fn last_lease_sent(&self) -> Option<Time> {
+        self.last_lease_sent
     }
 
     /// Describes the staged and the delayed replies.
     pub(crate) fn waiting_replies(&self, now: Time) -> WaitingReplies {
-        let is_delayed = self.delay_limit().is_some_and(|limit| now < limit);
+        let is_delayed = self.handoff_limit().is_some_and(|limit| now < limit);
         WaitingReplies {
             results: self.latest_result,
             leases: self.latest_lease,
@@ -551,7 +370,7 @@ impl CommitGate {
         }
 
         let watermarks = store.cluster.watermarks(&store.engine, &store.journal);
-        debug_assert!(!watermarks.is_final || self.slow_lane.replies.is_empty());
+        debug_assert!(!watermarks.is_final || self.slow_lane.front().is_none());
         let blocked = Blocked::in_state(store.state());
 
         let mut exit = GateExit {
@@ -560,24 +379,33 @@ impl CommitGate {
             counters,
             watermarks: &watermarks,
             protection: &mut self.protection,
+            last_lease_sent: &mut self.last_lease_sent,
             send,
             to_close: BTreeSet::new(),
         };
 
         // Delayed replies go first, so that staged ones need not queue behind those that can leave.
         if !blocked.slow_lane {
-            while let Some((reply, line)) = self.slow_lane.pop(&watermarks) {
+            while let Some((reply, line)) = self.fsync_lane.pop(&watermarks) {
                 exit.emit(reply, &line, Origin::Lane);
             }
+            while let Some((reply, line)) = self.slow_lane.pop(&watermarks, GatedReply::is_ready) {
+                if self.fsync_lane.must_delay(&reply, &line, &watermarks) {
+                    self.fsync_lane.push(now, reply, &line);
+                } else {
+                    exit.emit(reply, &line, Origin::Lane);
+                }
+            }
         }
-        while let Some((reply, line)) = self.main_lane.pop(&watermarks) {
+        while let Some((reply, line)) = self.main_lane.pop(&watermarks, GatedReply::is_ready) {
             exit.emit(reply, &line, Origin::Lane);
         }
 
         // A staged reply joins its lane if it is not ready, or if it would otherwise overtake a
         // reply of the same connection there.
         self.staged.drain(|reply, line| {
-            let lane = match reply.lane(&watermarks) {
+            let kind = reply.lane(&watermarks);
+            let lane = match kind {
                 Some(LaneKind::Slow) => Some(&mut self.slow_lane),
                 Some(LaneKind::Main) => Some(&mut self.main_lane),
                 None => None,
@@ -585,17 +413,18 @@ impl CommitGate {
 
             let ready = reply.is_ready(&watermarks)
                 && !(blocked.staged_lease_replies && reply.starts_lease());
-            match lane {
-                Some(lane) if !ready || lane.bytes(reply.socket) > 0 => {
-                    // A final commit cannot restart the lease, which therefore keeps running.
-                    if let Some(unsent) = reply.unsent_grant()
-                        && !watermarks.is_final
-                    {
-                        exit.store.engine.withhold(unsent.grant);
-                    }
-                    lane.push(now, reply, line);
-                }
-                _ => exit.emit(reply, line, Origin::Stage),
+            if let Some(lane) = lane
+                && (!ready || lane.bytes(reply.socket) > 0)
+            {
+                exit.withhold(&reply);
+                lane.push(now, reply, line);
+            } else if kind == Some(LaneKind::Slow)
+                && self.fsync_lane.must_delay(&reply, line, &watermarks)
+            {
+                exit.withhold(&reply);
+                self.fsync_lane.push(now, reply, line);
+            } else {
+                exit.emit(reply, line, Origin::Stage);
             }
         });
 
@@ -604,33 +433,39 @@ impl CommitGate {
 
     /// Returns when [`Self::flush`] must run even if nothing else happens.
     pub(crate) fn poll_timeout(&self, store: &Store) -> Option<Time> {
-        if self.slow_lane.is_throttled() || self.main_lane.is_throttled() {
+        if self.slow_lane.is_throttled()
+            || self.fsync_lane.is_throttled()
+            || self.main_lane.is_throttled()
+        {
             // The remaining replies may be ready already, in which case no other event would send
             // them.
             return Some(Time::IMMEDIATELY);
         }
         if store.cluster.is_freezing() {
-            return self.delay_limit();
+            return self.handoff_limit();
         }
         self.standby_deadline(store).map(|(deadline, _)| deadline)
     }
 
     /// Lets the next batch of delayed replies leave.
     pub(crate) fn handle_timeout(&mut self) {
-        self.slow_lane.popped = 0;
-        self.main_lane.popped = 0;
+        self.slow_lane.end_throttling();
+        self.fsync_lane.end_throttling();
+        self.main_lane.end_throttling();
     }
 
     /// Returns when the oldest reply stops waiting for standbys (Clustering 5), and its index.
     fn standby_deadline(&self, store: &Store) -> Option<(Time, u64)> {
-        let index = self.slow_lane.replies.front()?.reply.index;
-        let waiting = store.state().is_serving() && store.cluster.awaits_standbys(index);
-        self.delay_limit().zip(waiting.then_some(index))
+        let (since, reply) = self.slow_lane.front()?;
+        let waiting = store.state().is_serving() && store.cluster.awaits_standbys(reply.index);
+        waiting.then_some((since.after(self.standby_timeout), reply.index))
     }
 
-    /// Returns when the oldest reply of the slow lane will have waited for `standby_timeout`.
-    fn delay_limit(&self) -> Option<Time> {
-        let oldest = self.slow_lane.replies.front()?;
-        Some(oldest.since.after(self.standby_timeout))
+    /// Returns until when the delayed lease replies postpone a handoff: until the oldest one of
+    /// each lane has waited for `standby_timeout` (Clustering 9).
+    fn handoff_limit(&self) -> Option<Time> {
+        let slow_since = self.slow_lane.front().map(|(since, _)| since);
+        let since = slow_since.max(self.fsync_lane.oldest_since())?;
+        Some(since.after(self.standby_timeout))
     }
 }
