@@ -17,7 +17,7 @@ use super::{MAX_POLL_TIMEOUT, now};
 use crate::arguments::{OnLost, Renewal, RunArgs};
 use crate::exit::{self, Failure, report};
 use crate::inbox::{Inbox, Received};
-use crate::sys::signal::{SIGINT, SIGTERM, Signal, was_caught};
+use crate::sys::signal::{SIGINT, SIGTERM, was_caught, was_sent_to_group};
 use crate::{connect, stderr};
 use fairlock::__internal::ErrorExt;
 use fairlock::{CancelHandle, Client, Error, ErrorKind, Lock, LostReason};
@@ -55,8 +55,6 @@ pub(super) struct Supervisor {
     loss_reported: bool,
     /// The number of [`SupervisorMessage::Freed`] messages that are outstanding.
     keys_to_free: usize,
-    /// The last SIGINT that `run` received.
-    interrupt: Option<Signal>,
 }
 
 impl Supervisor {
@@ -82,7 +80,6 @@ impl Supervisor {
             watchdog: None,
             loss_reported: false,
             keys_to_free: 0,
-            interrupt: None,
         }
     }
 
@@ -120,15 +117,13 @@ impl Supervisor {
     fn finish(self, code: u8) -> u8 {
         // The job's end can overtake the signal that caused it on the way to the inbox.
         let was_fatal = |number| was_caught(number) && code == exit::signal_code(number);
-        let number = match self.interrupt {
-            // As with flock(1), Ctrl+C ends the calling script even if the command handled it.
-            Some(signal) if signal.sent_to_group => SIGINT,
-            _ if was_fatal(SIGINT) => SIGINT,
-            _ if was_fatal(SIGTERM) => SIGTERM,
-            _ => return code,
-        };
 
-        exit::reraise(number);
+        // As with flock(1), Ctrl+C ends the calling script even if the command handled it.
+        if was_sent_to_group(SIGINT) || was_fatal(SIGINT) {
+            exit::reraise(SIGINT);
+        } else if was_fatal(SIGTERM) {
+            exit::reraise(SIGTERM);
+        }
         code
     }
 
@@ -186,15 +181,10 @@ impl Supervisor {
         (!remaining.is_zero()).then_some(RunEvent::Held { expiry })
     }
 
-    /// Translates an item of the inbox into an event. Also records SIGINT for [`Self::finish`].
+    /// Translates an item of the inbox into an event.
     fn received_event(&mut self, received: Received<SupervisorMessage>) -> Option<RunEvent> {
         match received {
-            Received::Signal(signal) => {
-                if signal.number == SIGINT {
-                    self.interrupt = Some(signal);
-                }
-                Some(RunEvent::Signal(signal))
-            }
+            Received::Signal(signal) => Some(RunEvent::Signal(signal)),
             Received::Message(message) => self.message_event(message),
         }
     }

@@ -66,14 +66,28 @@ fn setup_error(error: io::Error) -> Failure {
 
 /// One bit for each signal that `subscribe` has caught.
 static CAUGHT: AtomicU64 = AtomicU64::new(0);
+/// One bit for each signal whose last occurrence had [`Signal::sent_to_group`].
+static SENT_TO_GROUP: AtomicU64 = AtomicU64::new(0);
 
-fn record(number: i32) {
-    CAUGHT.fetch_or(1 << number, Ordering::Relaxed);
+/// Records a caught signal. This is async-signal-safe.
+fn record(signal: Signal) {
+    let bit = 1 << signal.number;
+    CAUGHT.fetch_or(bit, Ordering::Relaxed);
+    if signal.sent_to_group {
+        SENT_TO_GROUP.fetch_or(bit, Ordering::Relaxed);
+    } else {
+        SENT_TO_GROUP.fetch_and(!bit, Ordering::Relaxed);
+    }
 }
 
 /// Returns whether `subscribe` has caught this signal, even if it has not delivered it yet.
 pub(crate) fn was_caught(number: i32) -> bool {
     CAUGHT.load(Ordering::Relaxed) & (1 << number) != 0
+}
+
+/// Like [`was_caught`], but the whole process group must have received the last such signal.
+pub(crate) fn was_sent_to_group(number: i32) -> bool {
+    SENT_TO_GROUP.load(Ordering::Relaxed) & (1 << number) != 0
 }
 
 #[cfg(unix)]
@@ -82,6 +96,7 @@ mod imp {
     pub(crate) use libc::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
     use nix::sys::signal::{SigSet, SigmaskHow, Signal as NixSignal};
     use signal_hook::iterator::{SignalsInfo, exfiltrator::WithRawSiginfo};
+    use signal_hook_registry::register_sigaction;
     use std::os::unix::net::UnixStream;
     use std::pin::Pin;
     use std::{io, mem, ptr, thread};
@@ -117,19 +132,15 @@ mod imp {
             SignalsInfo::<WithRawSiginfo>::new(numbers.clone()).map_err(setup_error)?;
 
         for number in numbers.clone() {
-            // SAFETY: the handler only updates an atomic, which is async-signal-safe.
-            unsafe { signal_hook::low_level::register(number, move || super::record(number)) }
+            // SAFETY: the handler only reads process IDs and updates atomics, which is
+            // async-signal-safe.
+            unsafe { register_sigaction(number, |info| super::record(to_signal(info))) }
                 .map_err(setup_error)?;
         }
 
         let forward = move || {
             for info in &mut signals {
-                deliver(Signal {
-                    number: info.si_signo,
-                    // SAFETY: the kernel initializes the whole structure.
-                    sender: unsafe { info.si_pid() },
-                    sent_to_group: is_from_terminal(&info),
-                });
+                deliver(to_signal(&info));
             }
         };
         with_all_blocked(|| thread::Builder::new().spawn(forward)).map_err(setup_error)?;
@@ -138,6 +149,15 @@ mod imp {
         let set: SigSet = numbers.flat_map(NixSignal::try_from).collect();
         set.thread_unblock()
             .map_err(|errno| setup_error(errno.into()))
+    }
+
+    fn to_signal(info: &libc::siginfo_t) -> Signal {
+        Signal {
+            number: info.si_signo,
+            // SAFETY: the kernel initializes the whole structure.
+            sender: unsafe { info.si_pid() },
+            sent_to_group: is_from_terminal(info),
+        }
     }
 
     #[cfg(target_os = "linux")]
@@ -243,15 +263,49 @@ mod imp {
         let mut signals = runtime.block_on(async { Signals::new(numbers) })?;
 
         let forward = move || loop {
-            let number = runtime.block_on(signals.next());
-            super::record(number);
-            deliver(Signal {
-                number,
+            let signal = Signal {
+                number: runtime.block_on(signals.next()),
                 sender: 0,
                 sent_to_group: true,
-            });
+            };
+            super::record(signal);
+            deliver(signal);
         };
         thread::Builder::new().spawn(forward).map_err(setup_error)?;
         Ok(())
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+    use libc::{SI_KERNEL, SI_USER, SIGUSR2};
+
+    /// Sends SIGUSR2 to this thread, from the origin `code`. The handler runs before this returns.
+    fn raise_from(code: i32) {
+        // SAFETY: all zeros is a valid `siginfo_t`, and the call only reads it.
+        let result = unsafe {
+            let mut info: libc::siginfo_t = std::mem::zeroed();
+            info.si_code = code;
+            let process = libc::getpid();
+            let thread = libc::syscall(libc::SYS_gettid);
+            libc::syscall(libc::SYS_rt_tgsigqueueinfo, process, thread, SIGUSR2, &info)
+        };
+        assert_eq!(result, 0, "{}", io::Error::last_os_error());
+    }
+
+    #[test]
+    fn origin_of_a_signal_is_known_before_its_delivery() {
+        // The background thread never gets past the first signal.
+        let stall = |_| loop {
+            std::thread::park();
+        };
+        assert!(subscribe(&[SIGUSR2], stall).is_ok());
+
+        for (origin, is_terminal) in [(SI_USER, false), (SI_KERNEL, true), (SI_USER, false)] {
+            raise_from(origin);
+            assert!(was_caught(SIGUSR2));
+            assert_eq!(was_sent_to_group(SIGUSR2), is_terminal);
+        }
     }
 }

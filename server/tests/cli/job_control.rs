@@ -137,6 +137,8 @@ fn ctrl_c_ends_calling_script() {
         "run held -- true",
         "acquire held",
         "run k -- sh -c \"echo ready-now; exec sleep 600\"",
+        // The command handles the signal, and exits at once with another code.
+        "run k -- sh -c \"trap \\\"exit 7\\\" INT; echo ready-now; while :; do sleep 0.01; done\"",
         // timeout(1) leaves the foreground, so the terminal does not signal it.
         "run k -- timeout 600 sh -c \"echo ready-now; exec sleep 600\"",
     ] {
