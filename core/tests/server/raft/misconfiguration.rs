@@ -133,7 +133,10 @@ fn refuses_mismatched_settings_peers_and_directories() {
 
     // A priority node rejects Raft peers and member requests.
     fs::remove_dir_all(cluster.directory(0)).unwrap();
-    cluster.start_node(0, priority);
+    cluster.start_node(0, |settings| {
+        priority(settings);
+        settings.discovery_timeout = Duration::from_secs(3);
+    });
     let reply = misaddressed_handshake(&cluster, RAFT_SECRET, "raft");
     assert!(reply.contains("mixed%20cluster%20modes"), "{reply}");
     let reply = cluster.until_active(0, 0).request("G list");
