@@ -1,4 +1,4 @@
-//! `fairlock renew` and `fairlock release`. For one held lock, both are silent on success.
+//! `fairlock renew` and `fairlock release`. For one valid token, both are silent on success.
 
 use super::bulk::{self, Results};
 use super::query::suggest_decoded_key;

@@ -80,7 +80,7 @@ fn seed_thread(provider: &CryptoProvider) {
         let _seeding = SEEDING.lock().unwrap_or_else(PoisonError::into_inner);
         let is_exiting = IS_EXITING.load(Ordering::Relaxed);
         if !is_exiting {
-            // A generator that fails here also fails the handshake, which reports it.
+            // AWS-LC aborts if it cannot seed. Another provider's error recurs in the handshake.
             let _ = provider.secure_random.fill(&mut [0]);
         }
         is_exiting
