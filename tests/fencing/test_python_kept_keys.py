@@ -18,7 +18,7 @@ from django.test import TestCase
 
 import fairlock
 import fairlock.django
-from fairlock import _django_hooks, _kept
+from fairlock import _django_hooks, _kept, _kept_request
 from polling import wait_for
 from python_support import ENTRY, READ, only_postgresql, query
 
@@ -402,6 +402,23 @@ def test_only_a_wait_for_another_key_gives_up(alias, client, key, step, logged, 
 
     assert len(logged()) == 2
     assert all(f"had to wait for lock {busy.key!r}" in message for message in logged())
+
+
+@only_sqlite
+def test_brief_wait_gives_nothing_up(alias, client, key, step, logged, background, monkeypatch):
+    monkeypatch.setattr(_kept_request, "DEADLOCK_TIMEOUT", TIMEOUT)
+    busy = client.acquire(f"{key}:busy")
+
+    def release_to_the_waiter():
+        wait_for(lambda: client.inspect(busy.key).waiters)
+        busy.release()
+
+    with transaction.atomic(alias):
+        step()
+        background(release_to_the_waiter)
+        step(busy.key)
+        assert client.locked(key)
+    assert logged() == []
 
 
 @only_sqlite

@@ -56,7 +56,8 @@ async def deposit_async(request, account):
 
 @require_POST
 def add_bonus(request, account):
-    with client.lock(f"account:{account}", wait=5):
+    # Wait for longer than another transaction can keep the key, which is 5 s.
+    with client.lock(f"account:{account}", wait=10):
         row = Account.objects.using("default").get(id=account)
         row.balance += 10
         row.save()

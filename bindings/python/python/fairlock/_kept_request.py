@@ -1,5 +1,7 @@
 """Stops an acquire from waiting for, or behind, the keys that its own transaction has kept."""
 
+import math
+import time
 from contextlib import suppress
 from dataclasses import replace
 from typing import cast
@@ -9,6 +11,10 @@ from ._base import BaseClient, BaseLock
 from ._errors import ConnectionFailed, Error, Refused, WaitTimeout
 from ._options import Options, should_log
 from ._scope import BaseLockScope, TaskRef
+
+# The seconds for which a request waits before its transaction gives up its kept keys. Most waits
+# are for a brief holder, and only a long one suggests a deadlock.
+DEADLOCK_TIMEOUT = 0.5
 
 
 class Request:
@@ -22,6 +28,7 @@ class Request:
         self._key_set = set(keys) if isinstance(keys, list) else {keys}
         self._options = options
         self._waits = not is_try and options.time_left() != 0
+        self._deadline = _deadline(options) if self._waits else -math.inf
         self._transactions = _django_hooks.own_transactions()
 
     def lock_to_take_over[L: BaseLock](self, lock_type: type[L]) -> L | None:
@@ -42,9 +49,9 @@ class Request:
 
         if self._keeps_other_keys():
             try:
-                return cast(L, _green.run(self._try()))
+                return cast(L, _green.run(self._first_attempt()))
             except Error as error:
-                self._handle_failed_try(error)
+                call = self._second_attempt(call, error)
         return _green.run(call)
 
     async def run_async[L: _native.Lock | None](self, call: _native.Call[L]) -> L:
@@ -57,9 +64,9 @@ class Request:
 
         if self._keeps_other_keys():
             try:
-                return cast(L, await run(self._try()))
+                return cast(L, await run(self._first_attempt()))
             except Error as error:
-                self._handle_failed_try(error)
+                call = self._second_attempt(call, error)
         return await run(call)
 
     def _locks_with_same_key(self) -> set[BaseLock]:
@@ -96,17 +103,33 @@ class Request:
     def _keeps_other_keys(self) -> bool:
         return any(transaction.by_key for transaction in self._transactions)
 
-    def _try(self) -> _native.Call[_native.Lock]:
-        """Return this request as a call that raises `WaitTimeout` instead of waiting."""
+    def _first_attempt(self) -> _native.Call[_native.Lock]:
+        """Return this request as a call that waits briefly, and leaves time for a second one."""
+        return self._attempt(min(DEADLOCK_TIMEOUT, self._time_left() / 2))
+
+    def _second_attempt[L](self, call: _native.Call[L], error: Error) -> _native.Call[L]:
+        """Return the call to run after the first attempt has failed, or raise its `error`."""
+        time_left = self._time_left()
+        if time_left == 0 and isinstance(error, ConnectionFailed):
+            raise error
+
+        self._give_up_other_keys(error)
+        if not self._waits or time_left == math.inf:
+            return call
+        return cast("_native.Call[L]", self._attempt(time_left))
+
+    def _time_left(self) -> float:
+        return max(0, self._deadline - time.monotonic())
+
+    def _attempt(self, time_left: float) -> _native.Call[_native.Lock]:
         client = self._client._handle
         options = replace(self._options, wait=None)
-        time_left = 0
         if options.is_campaign:
             [key] = self._key_set
             return client.campaign(key, options, time_left, should_log())
         return client.acquire(self._keys, options, time_left, should_log())
 
-    def _handle_failed_try(self, error: Error) -> None:
+    def _give_up_other_keys(self, error: Error) -> None:
         """Give up the kept keys if they could stall the request, or make it fail."""
         # The kept keys count towards the server's limits. And if two transactions each waited for
         # the other's kept key, they would deadlock.
@@ -146,6 +169,12 @@ def take_over[L: BaseLock](scope: BaseLockScope, lock_type: type[L], task: TaskR
     # Another thread was faster.
     scope._abort(block)
     return None
+
+
+def _deadline(options: Options) -> float:
+    """Return when a request that starts now must stop waiting."""
+    after_wait = time.monotonic() + (options.wait or math.inf)
+    return after_wait if options.deadline is None else min(after_wait, options.deadline)
 
 
 def _describes_one_grant(options: Options) -> bool:
