@@ -69,8 +69,8 @@ impl Drop for Disk {
     }
 }
 
-/// Breaks the disk of node 1, kills node 0, then repairs the disk.
-fn check_failover(inject_fault: impl Fn(&Disk), repair: impl Fn(&Disk)) {
+/// Breaks the disk of node 1, kills node 0, waits for its `successor`, then repairs the disk.
+fn check_failover(inject_fault: impl Fn(&Disk), successor: usize, repair: impl Fn(&Disk)) {
     let mut cluster = Cluster::stopped(3, &[]);
     let Some(disk) = Disk::mount(&cluster.data_dir(1)) else {
         return;
@@ -89,16 +89,18 @@ fn check_failover(inject_fault: impl Fn(&Disk), repair: impl Fn(&Disk)) {
     let load = Load::start(&servers, CLIENTS, THREADS);
     load.recorder().wait_for_grants(GRANTS_PER_STAGE);
 
-    // Node 1 is next in priority, but cannot persist a new term.
+    // Node 1 is next in priority, but must persist a new term.
     inject_fault(&disk);
     let crash = FaultWindow::crash(0, now());
     cluster.kill(0);
-    cluster.until(2, |status| field(status, "role") == "active");
-    cluster.until_logged(1, "cannot persist term");
+    cluster.until(successor, |status| field(status, "role") == "active");
     load.recorder().wait_for_grants(GRANTS_PER_STAGE);
-    assert_eq!(field(&cluster.status(1), "role"), "standby");
+    if successor != 1 {
+        cluster.until_logged(1, "cannot persist term");
+        assert_eq!(field(&cluster.status(1), "role"), "standby");
+    }
 
-    // Once node 1 can write again, it preempts node 2.
+    // Once node 1 can write again, it preempts any other successor.
     repair(&disk);
     cluster.until_synced(1);
     load.recorder().wait_for_grants(GRANTS_PER_STAGE);
@@ -108,13 +110,13 @@ fn check_failover(inject_fault: impl Fn(&Disk), repair: impl Fn(&Disk)) {
 }
 
 #[test]
-fn failover_skips_node_with_full_disk() {
-    check_failover(Disk::fill, Disk::free_space);
+fn node_with_full_disk_overwrites_its_term_and_takes_over() {
+    check_failover(Disk::fill, 1, Disk::free_space);
 }
 
 #[test]
 fn failover_skips_node_with_read_only_disk() {
-    check_failover(Disk::make_read_only, Disk::make_writable);
+    check_failover(Disk::make_read_only, 2, Disk::make_writable);
 }
 
 #[test]

@@ -143,7 +143,8 @@ fn grants_survive_kill_before_snapshot_rename() {
     cluster.kill(0);
     cluster.until(1, |status| field(status, "role") == "active");
     let mut client = cluster.node(1).connect();
-    let held = client.acquire("A held 600 5");
+    // A longer lease would wait for the rename (Durability 8).
+    let held = client.acquire("A held 30 5");
     assert_eq!(
         client.request(&format!("R released {released}")),
         "R released ok"
