@@ -65,10 +65,11 @@ fn grant_that_only_another_standby_has_survives_pause() -> Result {
     acquire(world, 0)?;
     world.run_for(100 * MS)?;
 
-    // Both nodes with the grant are paused, node 2 for the rest of the test. Node 1 takes over.
-    world.inject(Fault::Pause(2, 20 * SECOND));
-    world.inject(Fault::Pause(0, 5 * SECOND));
-    world.run_for(4 * SECOND)?;
+    // Both nodes with the grant are paused, node 2 for the rest of the test. Node 1 takes over,
+    // once it has waited 10 s for node 2 (Clustering 7).
+    world.inject(Fault::Pause(2, 30 * SECOND));
+    world.inject(Fault::Pause(0, 15 * SECOND));
+    world.run_for(14 * SECOND)?;
     assert_eq!(world.serving(), [1]);
     assert_eq!(held(world), [1, 0]);
 

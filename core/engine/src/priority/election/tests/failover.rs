@@ -217,9 +217,9 @@ fn catch_up_waits_longer_for_a_peer_that_is_ahead() {
     sim.node(Crash, 0);
     sim.until(|sim| sim.election(1).node_state() == NodeState::Candidate);
 
-    // The answer of node 2 takes longer than a heartbeat interval, as behind a backlog.
+    // Node 2 is silent for longer than the failure timeout, as after packet loss on a full link.
     sim.node(Pause, 2);
-    sim.always(2 * HEARTBEAT_INTERVAL, |sim| !sim.is_active(1));
+    sim.always(3 * FAILURE_TIMEOUT, |sim| !sim.is_active(1));
 
     sim.step(Step::Resume(2));
     assert!(sim.until_serving(1) <= HEARTBEAT_INTERVAL);
@@ -235,11 +235,11 @@ fn waits_for_merge_if_catch_up_times_out() {
     sim.until(|sim| sim.election(1).node_state() == NodeState::Candidate);
 
     // Node 2 stops before it has sent the missed entry, but seems to stay alive. The catch-up times
-    // out after a failure timeout. Node 1 is then promoted, but waits up to another one for node
+    // out after ten failure timeouts. Node 1 is then promoted, but waits up to another one for node
     // 2's merge.
     sim.node(Pause, 2);
     let (_, heartbeat, _) = sim.election(1).peers(Time(0)).last().expect("node 2");
-    for millis in [FAILURE_TIMEOUT / 2, FAILURE_TIMEOUT / 2 + WAITED] {
+    for millis in [FAILURE_TIMEOUT / 2; 20].into_iter().chain([WAITED]) {
         sim.inject_heartbeat(2, 1, heartbeat);
         sim.always(millis, |sim| sim.world.serving().is_empty());
     }
