@@ -219,11 +219,13 @@ def documented_docker_run():
     parser = argparse.ArgumentParser()
     parser.add_argument("-d", action="store_true")
     parser.add_argument("--name")
+    parser.add_argument("--stop-timeout")
     for flag, key in [("-e", "environment"), ("-p", "ports"), ("-v", "volumes")]:
         parser.add_argument(flag, dest=key, action="append")
     parser.add_argument("image")
     options = parser.parse_args(arguments.removeprefix("run ").split())
     service = {key: getattr(options, key) for key in ["image", "environment", "ports", "volumes"]}
+    service["stop_grace_period"] = f"{options.stop_timeout}s"
 
     variables = dict(pair.split("=", 1) for pair in exported.split("\0") if pair)
     return service, {name: variables[name] for name in service["environment"]}
