@@ -62,11 +62,19 @@ impl Workload {
     /// Runs the workload, and checks after every step what a crash at that moment would leave.
     fn run(mut self, faults: &[Fault]) {
         for _ in 0..STEPS {
+            let errors_before = self.node.journal.errors();
+            let time_before = self.node.now.time;
+
             self.step(faults);
             while let Some(job) = self.node.poll_job() {
                 self.run_job(job);
             }
             self.acknowledge();
+
+            // A working disk causes no error but a timeout. A restart resets the count.
+            if faults.is_empty() && self.node.now.time == time_before {
+                assert!(self.node.journal.errors() <= errors_before);
+            }
 
             self.check_kill(self.node.after_kill());
             let seed = self.rng.u64(..);

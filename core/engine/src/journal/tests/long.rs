@@ -159,3 +159,25 @@ fn close_retries_failed_journal() {
     assert_eq!(node.journal.exposure(), Exposure::None);
     assert_eq!(node.after_power_loss(0), node.position);
 }
+
+#[test]
+fn late_fsync_of_a_compacted_segment_does_not_fail_the_journal() {
+    // A compaction writes its snapshot, and starts the fsync that precedes the rename.
+    let mut node = Harness::before_compaction(Durability::Write);
+    node.run(&[DiskQueue::Snapshot]);
+
+    // A long grant needs an fsync of the previous segment, which is queued next.
+    node.toggle(FREE_KEY);
+    node.journal.request_long_sync(node.position.index);
+    node.run(&[]);
+    node.finish(DiskQueue::Sync);
+
+    // The compaction removes that segment before the fsync opens it.
+    node.run(&[DiskQueue::Snapshot]);
+    assert!(node.disk.is_busy(DiskQueue::Sync));
+    assert!(!node.disk.files().contains_key(&FileId::Segment(1)));
+
+    node.settle();
+    assert_eq!(node.journal.errors(), 0);
+    assert_eq!(node.journal.durable_index(), node.position.index);
+}
