@@ -53,7 +53,14 @@ const (
 
 // An Error has the details of a failure. It matches one of the package's error variables, and wraps
 // any network, TLS or context error that caused it.
+//
+// A fake in a test can return its own:
+//
+//	&fairlock.Error{Kind: fairlock.ErrLockLost, Reason: fairlock.LostTaken}
 type Error struct {
+	// Kind is the error variable that this error matches, such as [ErrLockLost]. Test for it with
+	// [errors.Is].
+	Kind error
 	// Key is the key concerned, if any, without the client's namespace.
 	Key string
 	// Code is the server's code for [ErrRefused], such as "auth", "denied" or "busy".
@@ -68,7 +75,6 @@ type Error struct {
 	// Retryable reports whether the same call may succeed later.
 	Retryable bool
 
-	kind    error
 	message string
 	cause   error
 	// outcome is what the trace reports for an acquire that ends with this error. Empty means
@@ -76,10 +82,15 @@ type Error struct {
 	outcome Outcome
 }
 
-func (e *Error) Error() string { return "fairlock: " + e.message }
+func (e *Error) Error() string {
+	if e.message == "" && e.Kind != nil {
+		return e.Kind.Error()
+	}
+	return "fairlock: " + e.message
+}
 
 // Is reports whether target is the kind of the error, such as [ErrLockLost].
-func (e *Error) Is(target error) bool { return target == e.kind }
+func (e *Error) Is(target error) bool { return target == e.Kind }
 
 // Unwrap returns the cause of the error, if any.
 func (e *Error) Unwrap() error { return e.cause }
@@ -99,10 +110,10 @@ func (e *Error) withContext(ctx context.Context) *Error {
 // invalidArgument formats an ErrInvalidArgument. An operand of %w becomes its cause.
 func invalidArgument(format string, args ...any) *Error {
 	err := fmt.Errorf(format, args...)
-	return &Error{kind: ErrInvalidArgument, message: err.Error(), cause: errors.Unwrap(err)}
+	return &Error{Kind: ErrInvalidArgument, message: err.Error(), cause: errors.Unwrap(err)}
 }
 
 func lockLost(key string, reason LostReason, detail string) *Error {
 	message := fmt.Sprintf("lock lost: %s (key %q)", detail, key)
-	return &Error{Key: key, Reason: reason, kind: ErrLockLost, message: message}
+	return &Error{Key: key, Reason: reason, Kind: ErrLockLost, message: message}
 }

@@ -170,7 +170,7 @@ func (h host) Xerror(kind, message, key, code, reason, position int64, retryable
 		Holder:    h.s.result.holder(),
 		Position:  int(position),
 		Retryable: retryable != 0,
-		kind:      errorKinds[name],
+		Kind:      errorKinds[name],
 		outcome:   errorOutcomes[name],
 		message:   h.text(message),
 	}
