@@ -18,8 +18,25 @@ const { serializable, toJSON } = require('./util')
 class FairlockError extends Error {
   /** @type {api.FairlockError['code']} */
   static code = 'ERR_INTERNAL'
+  /**
+   * The properties of an error that a test creates without naming them.
+   *
+   * @type {api.ErrorDetails}
+   */
+  static defaults = {}
+
   code = /** @type {typeof FairlockError} */ (this.constructor).code
   isRetryable = false
+
+  /**
+   * @param {string} [message]
+   * @param {api.ErrorDetails} [options]
+   */
+  constructor(message, options = {}) {
+    super(message, options)
+    const { cause: _cause, ...details } = options
+    Object.assign(this, new.target.defaults, details)
+  }
 
   /** @type {api.FairlockError['toJSON']} */
   toJSON() {
@@ -31,11 +48,13 @@ class FairlockError extends Error {
 class WaitTimeout extends FairlockError {
   /** @type {api.WaitTimeout['code']} */
   static code = 'ERR_WAIT_TIMEOUT'
+  static defaults = { isRetryable: true }
 }
 
 class ConnectionFailed extends FairlockError {
   /** @type {api.ConnectionFailed['code']} */
   static code = 'ERR_CONNECTION_FAILED'
+  static defaults = { isRetryable: true }
 }
 
 class Refused extends FairlockError {
@@ -46,11 +65,14 @@ class Refused extends FairlockError {
 class LockLost extends FairlockError {
   /** @type {api.LockLost['code']} */
   static code = 'ERR_LOCK_LOST'
+  /** @type {api.ErrorDetails} */
+  static defaults = { reason: 'taken' }
 }
 
 class ReleaseUnconfirmed extends FairlockError {
   /** @type {api.ReleaseUnconfirmed['code']} */
   static code = 'ERR_RELEASE_UNCONFIRMED'
+  static defaults = { isRetryable: true }
 }
 
 class StaleToken extends FairlockError {

@@ -194,3 +194,21 @@ test('asynchronous errors have the caller in their stack', async (t) => {
   assert.match(error.stack, /callerFunction/)
   await lock.release()
 })
+
+test('a test can create an error with its properties', () => {
+  const cause = new Error('cause')
+  const lost = new fairlock.LockLost('lost', { key: 'job', reason: 'expired', cause })
+  assert.equal(lost.cause, cause)
+  assert.deepEqual(lost.toJSON(), { ...LOCK_LOST, message: 'lost', key: 'job', reason: 'expired' })
+
+  const busy = new fairlock.Refused('busy', { serverCode: 'busy', isRetryable: true })
+  assert.partialDeepStrictEqual(busy.toJSON(), { serverCode: 'busy', isRetryable: true })
+})
+
+test('an error that a test creates has the properties of its class', () => {
+  const lost = { ...LOCK_LOST, reason: 'taken' }
+  for (const expected of [WAIT_TIMEOUT, CONNECTION_FAILED, RELEASE_UNCONFIRMED, REFUSED, lost]) {
+    const error = new fairlock[expected.name]('mock')
+    assert.deepEqual(error.toJSON(), { ...expected, message: 'mock' })
+  }
+})
