@@ -231,6 +231,18 @@ def test_short_lease_is_renewed_until_the_lock_is_lost(cluster, start_report):
         assert "lost the lock;" in output_of(report)
 
 
+@pytest.mark.parametrize(
+    ("guide", "program"),
+    [("core/README.md", "report_test.rs"), ("bindings/c/README.md", "report_test.c")],
+)
+def test_tests_of_a_loss_and_an_outage_pass(sandbox, guide, program):
+    """The suites of the other languages run the tests in their guides."""
+    (sandbox.home / program).write_text(examples(guide)["tests"])
+    build = [ROOT / "tests/docs/build-example", program]
+    command = subprocess.check_output(build, cwd=sandbox.home, text=True).splitlines()
+    output_of(sandbox.spawn(*command, **PIPES))
+
+
 def test_script_that_locks_itself_is_renewed_and_skips_a_second_run(sandbox):
     def fairlock(arguments):
         return subprocess.check_output(["fairlock", *arguments.split()], env=sandbox.env)

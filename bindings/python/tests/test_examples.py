@@ -9,9 +9,9 @@ from conftest import EXAMPLES, PACKAGE, ROOT, STRICT, run, run_python, snippets
 
 SNIPPETS = snippets(PACKAGE / "README.md")
 # The package's README has three kinds of snippets: whole programs, tests and fragments.
-PROGRAMS = [code for code in SNIPPETS if "import fairlock\n" in code]
-# test_pytest_plugin.py runs these.
-TESTS = [code for code in SNIPPETS if code.startswith("def test_")]
+# test_pytest_plugin.py runs the tests.
+TESTS = [code for code in SNIPPETS if "def test_" in code]
+PROGRAMS = [code for code in SNIPPETS if "import fairlock\n" in code and code not in TESTS]
 FRAGMENTS = [code for code in SNIPPETS if code not in PROGRAMS + TESTS]
 
 # The expected output of each example, by name.

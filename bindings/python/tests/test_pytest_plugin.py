@@ -11,7 +11,7 @@ import pytest
 import fairlock
 from conftest import PACKAGE, STRICT, run_python, snippets
 
-TESTS = [code for code in snippets(PACKAGE / "README.md") if code.startswith("def test_")]
+TESTS = [code for code in snippets(PACKAGE / "README.md") if "def test_" in code]
 
 
 @pytest.mark.slow

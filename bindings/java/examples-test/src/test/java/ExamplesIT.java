@@ -90,6 +90,8 @@ class ExamplesIT {
   void readmeSnippetsRun() throws Exception {
     String program =
         """
+        import static org.junit.jupiter.api.Assertions.*;
+
         import io.fairlock.*;
         import java.time.Duration;
         import java.util.*;
