@@ -6,6 +6,7 @@ of tests/docs, which has the sandbox.
 
 import importlib
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -76,6 +77,37 @@ def client(sandbox):
     sandbox.serve()
     with fairlock.Client(sandbox.env["FAIRLOCK_SERVERS"]) as client:
         yield client
+
+
+class RaftCluster:
+    """Three nodes, which the sandbox's programs use instead of the default address."""
+
+    def __init__(self, sandbox):
+        self.sandbox = sandbox
+        addresses = [sandbox.map_ports(f"127.0.0.1:{port}") for port in (7421, 7422, 7423)]
+        peers = ",".join(addresses)
+        sandbox.env["FAIRLOCK_SERVERS"] = peers
+
+        self.nodes = {}
+        for index, address in enumerate(addresses):
+            options = f"--cluster-mode raft --peers {peers} --node {address} --data-dir raft{index}"
+            self.nodes[address] = sandbox.spawn("fairlock", "serve", *options.split())
+        eventually(lambda: "3 of 3 voters synced" in self.status())
+
+    def status(self):
+        command = ["fairlock", "status"]
+        return subprocess.run(command, env=self.sandbox.env, capture_output=True, text=True).stdout
+
+    def kill_active(self):
+        active = eventually(lambda: re.search(r"^(\S+) +active ", self.status(), re.M))
+        node = self.nodes[active[1]]
+        node.kill()
+        node.wait()
+
+
+@pytest.fixture
+def cluster(sandbox):
+    return RaftCluster(sandbox)
 
 
 @pytest.fixture(scope="session")
