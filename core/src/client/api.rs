@@ -670,8 +670,8 @@ impl Client {
     /// is released or dropped, and a warning names its key. A campaign is notified of the loss
     /// [`Closed`](crate::LostReason::Closed), and keeps its key until it resigns.
     ///
-    /// The call waits at most 1 s for those resignations, and for releases and cancellations in
-    /// flight. See "Clients" in `docs/semantics.md`.
+    /// The call waits 1 s for those resignations, and for releases and cancellations in flight, or
+    /// up to 5 s while their confirmations keep arriving. See "Clients" in `docs/semantics.md`.
     ///
     /// # Errors
     ///

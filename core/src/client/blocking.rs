@@ -355,7 +355,7 @@ impl Client {
         self.0.handoff(address).block()
     }
 
-    /// Closes the client, and waits at most 1 s for releases in flight. Held locks stay held.
+    /// Closes the client, and waits at most 5 s for releases in flight. Held locks stay held.
     ///
     /// # Errors
     ///

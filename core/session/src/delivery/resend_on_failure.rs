@@ -25,7 +25,7 @@ use crate::delivery::errors;
 use crate::delivery::exchange::{Delivery, Exchange, RouteState, Trigger};
 use crate::delivery::router::{Route, Router};
 use crate::durations::{BUSY_PING_INTERVAL, MIN_RECONNECT_DELAY, SILENT_DIAL, STALL_DELAY};
-use crate::error::{Error, ErrorKind};
+use crate::error::Error;
 use crate::log::{LogLevel, LogRecord};
 use crate::option_name::option;
 use crate::pool::Pool;
@@ -256,11 +256,8 @@ impl ResendOnFailure {
     }
 
     /// Adds a remark about `retry_for` to a `ConnectionFailed` error, for a caller who expected the
-    /// call to wait longer. Returns other errors unchanged.
+    /// call to wait longer.
     pub(crate) fn explain(&self, error: Error) -> Error {
-        if *error.kind() != ErrorKind::ConnectionFailed {
-            return error;
-        }
         let name = option("retry_for");
         let time = seconds(self.config.retry_for);
         error.with_remark(format_args!(

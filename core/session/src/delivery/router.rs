@@ -30,6 +30,8 @@ pub(crate) struct Router {
     pins: BTreeMap<(KeyHash, OperationId), PoolSlot>,
     /// The operation that each tag number belongs to.
     owners: FxHashMap<u64, OperationId>,
+    /// The number of requests in the chains of all exchanges.
+    chained_requests: usize,
 }
 
 impl Router {
@@ -38,6 +40,7 @@ impl Router {
             pool,
             pins: BTreeMap::new(),
             owners: FxHashMap::default(),
+            chained_requests: 0,
         }
     }
 
@@ -118,6 +121,22 @@ impl Router {
         maps::remove(&mut self.owners, &tag.number);
     }
 
+    pub(crate) fn chained_requests(&self) -> usize {
+        self.chained_requests
+    }
+
+    /// Registers the tag of a request that joins a chain.
+    pub(crate) fn register_chained(&mut self, tag: Tag, owner: OperationId) {
+        self.register_tag(tag, owner);
+        self.chained_requests += 1;
+    }
+
+    /// Frees the tag of a request that leaves its chain.
+    pub(crate) fn unregister_chained(&mut self, tag: Tag) {
+        self.unregister_tag(tag);
+        self.chained_requests -= 1;
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.owners.is_empty() && self.pins.is_empty()
     }
@@ -150,6 +169,8 @@ impl Router {
             }
         }
 
+        let chained = exchanges.iter().map(|exchange| exchange.chain_len());
+        assert_eq!(self.chained_requests, chained.sum());
         assert_eq!(self.owners, tags);
         assert_eq!(self.pins.len(), pins, "a pin has outlived its operation");
         for (connection, count) in self.pool.iter().zip(in_flight) {

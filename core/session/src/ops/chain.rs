@@ -5,10 +5,10 @@
 //! the acquire continues with the next key, that key's request is therefore already in flight.
 //!
 //! A chain is never resent. If the request before it has to be resent, or its grant has to be
-//! confirmed, the chain is cancelled, and the set continues key by key. Otherwise it could hold
-//! later keys, without renewing them, while it waits for an earlier one.
+//! confirmed, the chain is cancelled. Otherwise the set could hold later keys, without renewing
+//! them, while it waits for an earlier one.
 //!
-//! Other calls then send no chain until the client receives a grant. Otherwise every call that fails
+//! No call then sends a chain until the client receives a grant. Otherwise every call that fails
 //! during an outage would leave a cancel for each of its keys.
 
 use super::cancel::CancelOp;
@@ -24,27 +24,39 @@ const MIN_CHAIN_LIMIT: usize = 16;
 /// The limit on the size of a chain. Its cancels queue behind it, and a closing client waits only
 /// briefly for those.
 const MAX_CHAIN_BYTES: usize = 64 << 10;
+/// The limit on the unanswered chained requests of all calls. A failover turns each into a cancel,
+/// which delays the client's other requests.
+const MAX_CHAINED_REQUESTS: usize = 8192;
+
+/// A key of a set that has not had its turn.
+pub(super) struct LaterKey {
+    pub(super) key: Key,
+    /// The cancel tags of its chained requests that were given up.
+    pub(super) cancelled: Vec<Tag>,
+}
 
 /// The keys of a set that follow the current key, and the state of their chain.
 pub(super) struct LaterKeys {
     /// The chained requests of the exchange are for the first of these keys.
-    keys: VecDeque<Key>,
-    /// The limit on the length of the next chain. It halves whenever the server skips a part of a
-    /// chain, or else a set whose keys are all busy would send a quadratic number of requests.
+    keys: VecDeque<LaterKey>,
+    /// The limit on the length of the next chain. It halves whenever a part of a chain is skipped
+    /// or cancelled, or else a set whose keys are all busy would send a quadratic number of
+    /// requests.
     chain_limit: usize,
     /// The number of keys that followed the last chain, if there was one.
     keys_after_chain: Option<usize>,
-    /// The tags that cancel the chained requests for the first keys, once the chain is cancelled.
-    cancelled: VecDeque<Tag>,
 }
 
 impl LaterKeys {
     pub(super) fn new(keys: impl Iterator<Item = Key>) -> LaterKeys {
+        let later_key = |key| LaterKey {
+            key,
+            cancelled: Vec::new(),
+        };
         LaterKeys {
-            keys: keys.collect(),
+            keys: keys.map(later_key).collect(),
             chain_limit: MAX_SET_KEYS,
             keys_after_chain: None,
-            cancelled: VecDeque::new(),
         }
     }
 
@@ -52,10 +64,13 @@ impl LaterKeys {
         self.keys.is_empty()
     }
 
-    /// Removes the next key. Also returns the cancel tag of its chained request, if that request
-    /// was cancelled.
-    pub(super) fn pop(&mut self) -> Option<(Key, Option<Tag>)> {
-        Some((self.keys.pop_front()?, self.cancelled.pop_front()))
+    pub(super) fn pop(&mut self) -> Option<LaterKey> {
+        self.keys.pop_front()
+    }
+
+    /// Sends no further chain for this set.
+    pub(super) fn stop_chaining(&mut self) {
+        self.chain_limit = 0;
     }
 
     /// Sends a chain behind the request with the tag `first`, which `exchange` has just sent on
@@ -69,16 +84,15 @@ impl LaterKeys {
         cx: &mut OpContext,
     ) {
         // Any other node would probably redirect the whole chain.
-        let pool = &cx.router.pool;
-        if cx.chains_paused || !pool.is_own(slot) || !pool[slot].supports_chains() {
+        if cx.chains_paused || !cx.router.pool.is_own(slot) {
             return;
         }
 
-        // If the last chain included the current key, the server has skipped that request.
-        let was_skipped = self
+        // If the last chain included the current key, that request was skipped or cancelled.
+        let was_cut_short = self
             .keys_after_chain
             .is_some_and(|count| self.keys.len() >= count);
-        if was_skipped && self.chain_limit > MIN_CHAIN_LIMIT {
+        if was_cut_short && self.chain_limit > MIN_CHAIN_LIMIT {
             self.chain_limit /= 2;
         }
 
@@ -87,8 +101,8 @@ impl LaterKeys {
 
         let mut previous = first;
         let mut unchained = self.keys.len();
-        for key in self.keys.iter().take(self.chain_limit) {
-            if buffered(cx) >= end {
+        for LaterKey { key, cancelled } in self.keys.iter().take(self.chain_limit) {
+            if buffered(cx) >= end || cx.router.chained_requests() >= MAX_CHAINED_REQUESTS {
                 break;
             }
 
@@ -97,6 +111,7 @@ impl LaterKeys {
                 break;
             }
 
+            repeat_cancels(key, cancelled, slot, cx);
             let tag = cx.tags.allocate();
             let request = request(key.as_ref(), tag, Some(previous));
             exchange.send_chained(&request, tag, slot, &mut cx.router, cx.now);
@@ -106,7 +121,7 @@ impl LaterKeys {
         self.keys_after_chain = Some(unchained);
     }
 
-    /// Cancels the unanswered chained requests, if there are any, and sends no further chain.
+    /// Cancels the unanswered chained requests, if there are any.
     ///
     /// With `same_connection`, each cancel is first sent on the connection of its request.
     pub(super) fn cancel_chain(
@@ -117,19 +132,29 @@ impl LaterKeys {
         cx: &mut OpContext,
     ) {
         let chain = exchange.take_chain(&mut cx.router);
-        for (key, sent) in self.keys.iter().zip(chain) {
+        for (later, sent) in self.keys.iter_mut().zip(chain) {
             let tag = Tag {
                 attempt: 1,
                 ..sent.tag
             };
-            self.cancelled.push_back(tag);
-            self.chain_limit = 0;
+            later.cancelled.push(tag);
             cx.chains_paused = true;
 
             if has_min_hold {
                 cx.late_grants.waive_min_hold(tag);
             }
-            CancelOp::start(key.clone(), tag, same_connection.then_some(sent), cx);
+            CancelOp::start(later.key.clone(), tag, same_connection.then_some(sent), cx);
         }
+    }
+}
+
+/// Repeats on `slot` the cancels of the chained requests for `key`, ahead of a new request for it.
+///
+/// A chained request may still hold the key if its cancel is delayed, and the new request would then
+/// find the key busy. Each [`CancelOp`] awaits its own reply.
+pub(super) fn repeat_cancels(key: &Key, tags: &[Tag], slot: PoolSlot, cx: &mut OpContext) {
+    for &tag in tags {
+        let key = key.as_ref();
+        cx.router.pool[slot].send(&Request::Cancel { key, tag }, tag, cx.now);
     }
 }

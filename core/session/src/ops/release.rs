@@ -18,7 +18,6 @@ use crate::error::{Error, ErrorExt, LostReason};
 use crate::io::{CallId, CallOutcome, LockId, OperationId, PoolSlot};
 use crate::locks::replay_log::Replay;
 use crate::locks::{LockState, TrackedLock};
-use crate::log::LogLevel;
 use crate::ops::operation::{OpContext, OpInput, Operation};
 use crate::pool::connection::Transmission;
 use crate::time::Timestamp;
@@ -388,7 +387,7 @@ impl ReleaseOp {
     /// Ends a release that has failed, and leaves its lock, if any, in `state`.
     fn fail(&self, error: Error, state: LockState, exchange: &mut Exchange, cx: &mut OpContext) {
         if exchange.call.is_none() || self.cause.lock().is_some() {
-            cx.log(LogLevel::Warn, "release_failed", &self.key, &error);
+            cx.warn_of_failure("release_failed", self.cause.lock(), &self.key, &error);
         }
 
         if let Some(id) = self.cause.lock() {

@@ -21,7 +21,6 @@ use crate::error::{Error, ErrorExt, ErrorKind, LostReason};
 use crate::io::{AcquireRequest, CallId, CallOutcome, LockId, OperationId};
 use crate::locks::lease::Lease;
 use crate::locks::{LockState, TrackedLock};
-use crate::log::LogLevel;
 use crate::ops::operation::{OpContext, OpInput, Operation};
 use crate::pool::connection::Transmission;
 use crate::time::{Micros, Timestamp, micros};
@@ -339,7 +338,7 @@ impl RenewOp {
                 if !self.refusal_logged {
                     self.refusal_logged = true;
                     let message = format!("renewal failed, retrying: {error}");
-                    cx.log(LogLevel::Warn, "renew_failed", &self.key, message);
+                    cx.warn_of_failure("renew_failed", self.lock(), &self.key, message);
                 }
             }
         }
@@ -353,7 +352,7 @@ impl RenewOp {
         cx.locks.update(id, |lock| lock.lease.drop_extensions());
 
         let message = format!("cannot restore a renewal: {error}");
-        cx.log(LogLevel::Warn, "renew_failed", &self.key, message);
+        cx.warn_of_failure("renew_failed", self.lock(), &self.key, message);
     }
 
     /// Returns whether `request` confirms a grant for an acquire, and was sent before a disconnect
@@ -403,7 +402,7 @@ impl Operation for RenewOp {
                 let error = self.resend.connection_failed(&cx.router.pool);
                 if let RenewTarget::Detached = self.target {
                     let message = format!("cannot turn off release_after_disconnect: {error}");
-                    cx.log(LogLevel::Warn, "detach_failed", &self.key, message);
+                    cx.warn_of_failure("detach_failed", None, &self.key, message);
                 }
                 self.finish(Err(error), exchange, cx);
             }

@@ -181,8 +181,19 @@ impl InboundReply<'_> {
                 text,
                 ..
             } => return Err(AttemptError::Other(rejected(code, text).to_string())),
-            Reply::Redirect { opcode, tag, .. }
-            | Reply::Error {
+            Reply::Redirect {
+                opcode,
+                tag,
+                address,
+                ..
+            } => {
+                // This counts even if the request has been resent, or its operation has ended.
+                if let Ok(active) = Address::parse(address) {
+                    cx.router.pool.record_referral(&active, self.slot);
+                }
+                self.deliver(opcode, tag, cx);
+            }
+            Reply::Error {
                 opcode: Some(opcode),
                 tag,
                 ..
@@ -204,6 +215,7 @@ impl InboundReply<'_> {
         if let Reply::Status(status) = &self.reply
             && let Some(Ok(active)) = status.active.map(Address::parse)
         {
+            cx.router.pool.record_referral(&active, self.slot);
             let event = Event::Status(active);
             cx.router.pool.handle_event(event, self.slot, cx.now);
         }
@@ -250,6 +262,11 @@ impl InboundReply<'_> {
         // ended, as it has if another node answered a retransmission first.
         if self.is_result() && opcode != Opcode::Status {
             cx.router.pool.record_served(opcode, self.slot);
+
+            // The replies to withdrawn acquires count too, because their cancels queue behind them.
+            if matches!(opcode, Opcode::Acquire | Opcode::Release | Opcode::Cancel) {
+                cx.last_confirmation = now;
+            }
         }
 
         let mut delivered = false;

@@ -3,24 +3,6 @@
 use super::*;
 
 impl Harness {
-    /// Completes the pending dials as active nodes that accept chains.
-    fn accept_chains(&mut self) {
-        for slot in self.slots() {
-            if !self.sockets[&slot].connected {
-                self.connect(slot);
-                let node = &self.sockets[&slot].address;
-                let fields = format!("node={node} active={node} peers={node} server=0 chains=1");
-                self.reply(slot, &format!("H 1 role=active {fields}"));
-            }
-        }
-    }
-
-    fn chaining() -> Harness {
-        let mut h = Harness::new(&["a:1"]);
-        h.accept_chains();
-        h
-    }
-
     /// Requests the set `a`, `b`, `c` with a lease of 30 s. Returns the slot of its chain, whose
     /// tags are `#1` to `#3`.
     fn send_chain(&mut self, wait: Wait) -> (CallId, PoolSlot) {
@@ -108,7 +90,7 @@ fn acquire_padded(
 
 #[test]
 fn each_request_names_its_predecessor() {
-    let mut h = Harness::chaining();
+    let mut h = Harness::connected(&["a:1"]);
     h.submit(acquire_all(["a", "b", "c"], wait_ms(4_000)));
     assert_eq!(
         h.lines(1),
@@ -123,7 +105,7 @@ fn each_request_names_its_predecessor() {
 #[test]
 fn free_set_takes_one_round_trip() {
     for count in [2, 100, 1024] {
-        let cost = acquire_numbered(Harness::chaining(), count, |_| false);
+        let cost = acquire_numbered(Harness::connected(&["a:1"]), count, |_| false);
         assert_eq!(cost.round_trips, 1);
     }
 }
@@ -131,14 +113,14 @@ fn free_set_takes_one_round_trip() {
 #[test]
 fn busy_key_takes_one_more_round_trip() {
     for busy in [0, 1, 50] {
-        let cost = acquire_numbered(Harness::chaining(), 100, |number| number == busy);
+        let cost = acquire_numbered(Harness::connected(&["a:1"]), 100, |number| number == busy);
         assert_eq!(cost.round_trips, 2);
     }
 }
 
 #[test]
 fn busy_keys_cause_a_linear_number_of_requests() {
-    let cost = acquire_numbered(Harness::chaining(), 1024, |_| true);
+    let cost = acquire_numbered(Harness::connected(&["a:1"]), 1024, |_| true);
     assert_eq!(cost.round_trips, 1024);
     // Most keys are followed by a chain of 16. Without a limit, the average would be 512.
     assert!(cost.requests < 20 * 1024, "{}", cost.requests);
@@ -146,7 +128,7 @@ fn busy_keys_cause_a_linear_number_of_requests() {
 
 #[test]
 fn chain_of_long_keys_is_limited_in_bytes() {
-    let mut h = Harness::chaining();
+    let mut h = Harness::connected(&["a:1"]);
     let keys = (0..1024).map(|number| format!("{number:0500}"));
     h.submit(acquire_all(keys, Wait::Forever));
 
@@ -155,14 +137,14 @@ fn chain_of_long_keys_is_limited_in_bytes() {
     assert!((120..130).contains(&requests), "{requests}");
 
     // Only a busy key shortens the later chains, so each of them has those 64 KiB too.
-    let cost = acquire_padded(Harness::chaining(), 1024, 500, |_| false);
+    let cost = acquire_padded(Harness::connected(&["a:1"]), 1024, 500, |_| false);
     assert_eq!(cost.round_trips, 9);
 }
 
 #[test]
 fn cancelled_chain_pauses_chains_until_the_next_grant() {
     // The node answers nothing, as in an outage, and the caller gives up.
-    let mut h = Harness::chaining();
+    let mut h = Harness::connected(&["a:1"]);
     let (call, _) = h.send_chain(Wait::Forever);
     h.cancel(call);
     assert_eq!(h.requests(), ["C a", "C b", "C c"]);
@@ -177,16 +159,9 @@ fn cancelled_chain_pauses_chains_until_the_next_grant() {
 }
 
 #[test]
-fn earlier_server_gets_no_chain() {
-    let cost = acquire_numbered(Harness::connected(&["a:1"]), 100, |_| false);
-    assert_eq!(cost.round_trips, 100);
-    assert_eq!(cost.requests, 100);
-}
-
-#[test]
 fn refusal_releases_earlier_keys_and_cancels_nothing() {
     for refusal in ["T b #2", "E A b busy #2 quota", "E A b denied #2 no"] {
-        let mut h = Harness::chaining();
+        let mut h = Harness::connected(&["a:1"]);
         let (call, slot) = h.send_chain(Wait::No);
         h.reply(slot, "A a 1 #1");
         h.reply(slot, refusal);
@@ -200,7 +175,7 @@ fn refusal_releases_earlier_keys_and_cancels_nothing() {
 
 #[test]
 fn cancellation_withdraws_the_chain_on_its_connection() {
-    let mut h = Harness::chaining();
+    let mut h = Harness::connected(&["a:1"]);
     let (call, slot) = h.send_chain(Wait::Forever);
     h.cancel(call);
 
@@ -215,7 +190,7 @@ fn cancellation_withdraws_the_chain_on_its_connection() {
 
 #[test]
 fn late_grant_of_a_chain_ends_its_minimum_hold() {
-    let mut h = Harness::chaining();
+    let mut h = Harness::connected(&["a:1"]);
     let mut command = acquire_all(["a", "b"], Wait::Forever);
     if let Command::AcquireAll { options, .. } = &mut command {
         options.min_hold = Some(Millis(60_000));
@@ -229,7 +204,7 @@ fn late_grant_of_a_chain_ends_its_minimum_hold() {
 
 #[test]
 fn skipped_requests_are_not_cancelled() {
-    let mut h = Harness::chaining();
+    let mut h = Harness::connected(&["a:1"]);
     let (call, slot) = h.send_chain(Wait::Forever);
     h.reply(slot, "U b #2");
     h.cancel(call);
@@ -238,7 +213,7 @@ fn skipped_requests_are_not_cancelled() {
 
 #[test]
 fn request_that_is_skipped_after_a_grant_is_resent() {
-    let mut h = Harness::chaining();
+    let mut h = Harness::connected(&["a:1"]);
     let (call, slot) = h.send_chain(Wait::No);
     h.reply(slot, "A a 1 #1");
     h.reply(slot, "U b #2");
@@ -251,7 +226,7 @@ fn request_that_is_skipped_after_a_grant_is_resent() {
 
 #[test]
 fn chained_request_that_fails_early_is_resent_in_its_turn() {
-    let mut h = Harness::chaining();
+    let mut h = Harness::connected(&["a:1"]);
     let (call, slot) = h.send_chain(Wait::Forever);
 
     // The node has room to defer only two of the requests.
@@ -266,7 +241,7 @@ fn chained_request_that_fails_early_is_resent_in_its_turn() {
 
 #[test]
 fn retry_cancels_the_chain_and_does_not_overtake_the_cancel() {
-    let mut h = Harness::chaining();
+    let mut h = Harness::connected(&["a:1"]);
     let (call, slot) = h.send_chain(Wait::No);
     h.reply(slot, "A a 1 #1");
     h.disconnect(slot);
@@ -288,7 +263,7 @@ fn retry_cancels_the_chain_and_does_not_overtake_the_cancel() {
 
 #[test]
 fn later_grants_are_given_back_if_the_first_has_ended() {
-    let mut h = Harness::chaining();
+    let mut h = Harness::connected(&["a:1"]);
     let (_, slot) = h.send_chain(Wait::Forever);
 
     // The retry for `a` may have to wait, and the set must not hold `b` or `c` meanwhile.
@@ -298,9 +273,9 @@ fn later_grants_are_given_back_if_the_first_has_ended() {
 }
 
 #[test]
-fn failover_to_an_earlier_server_cancels_the_chain() {
+fn failover_cancels_the_chain() {
     for is_announced in [false, true] {
-        let mut h = Harness::chaining();
+        let mut h = Harness::connected(&["a:1"]);
         let (call, slot) = h.send_chain(Wait::Forever);
 
         // The node may have passed all three grants on to `b:1`, which is still being dialed.
@@ -317,7 +292,7 @@ fn failover_to_an_earlier_server_cancels_the_chain() {
         h.respond("C c #3.1", "C c ok");
         h.respond("A a 30 0 #1", "A a 1");
         h.respond("A b 30 0 #", "A b 4");
-        h.respond("A c 30 0 #", "A c 5");
+        h.respond("A c 30 0 if_granted=", "A c 5");
         h.grant(call);
         h.session.check_invariants();
     }
@@ -325,18 +300,25 @@ fn failover_to_an_earlier_server_cancels_the_chain() {
 
 #[test]
 fn grant_that_needs_confirmation_cancels_the_chain() {
-    let mut h = Harness::chaining();
+    let mut h = Harness::connected(&["a:1"]);
     let (_, slot) = h.send_chain(Wait::Forever);
 
     // The reply takes more than an eighth of the lease.
     h.now += 4 * SECOND;
     h.reply(slot, "A a 1 #1");
-    assert_eq!(h.requests(), ["C b", "C c", "K a"]);
+    let (slot, renewal) = h.request("K a ");
+    assert_eq!(h.requests(), ["C b", "C c"]);
+
+    // The grants of another chain would be as late, so `c` does not follow `b`.
+    h.reply(1, "C b ok #2");
+    h.reply(1, "C c ok #3");
+    h.reply(slot, &format!("K a ok {}", tag(&renewal)));
+    assert_eq!(h.requests(), ["A b", "C b"]);
 }
 
 #[test]
 fn chain_does_not_overtake_a_release_on_another_connection() {
-    let mut h = Harness::chaining();
+    let mut h = Harness::connected(&["a:1"]);
     let lock = h.hold("b", 30_000, false).lock;
     h.submit(Command::ReleaseLock { lock });
     let (release_slot, _) = h.request("R b ");
@@ -350,14 +332,82 @@ fn chain_does_not_overtake_a_release_on_another_connection() {
 #[test]
 fn silent_server_fails_a_chain_as_early_as_a_single_request() {
     for wait in [Wait::No, wait_ms(2_000), Wait::Forever] {
-        let outcome = |mut h: Harness| {
-            let call = h.submit(acquire_all(["a", "b", "c"], wait));
+        let outcome = |keys: &[&str]| {
+            let mut h = Harness::connected(&["a:1"]);
+            let call = h.submit(acquire_all(keys, wait));
             let (error, time) = failure(&mut h, call);
             (error.kind().clone(), time)
         };
-        assert_eq!(
-            outcome(Harness::chaining()),
-            outcome(Harness::connected(&["a:1"]))
-        );
+        assert_eq!(outcome(&["a", "b", "c"]), outcome(&["a"]));
     }
+}
+
+#[test]
+fn set_chains_again_after_a_retry() {
+    let mut h = Harness::connected(&["a:1"]);
+    let (call, slot) = h.send_chain(Wait::No);
+    h.disconnect(slot);
+    h.respond("C b #2.1", "C b ok");
+    h.respond("C c #3.1", "C c ok");
+    h.respond("A a 30 - #1.1", "A a 1");
+
+    // Each request follows the cancel of the earlier one for its key.
+    let lines = Vec::from_iter(h.all_lines().into_iter().map(|(_, line)| line));
+    assert_eq!(
+        lines,
+        [
+            "C b #2.1",
+            "A b 30 - #4",
+            "C c #3.1",
+            "A c 30 - if_granted=4 #5"
+        ]
+    );
+
+    h.reply(0, "A b 2 #4");
+    h.reply(0, "A c 3 #5");
+    h.grant(call);
+}
+
+#[test]
+fn key_of_two_cancelled_chains_repeats_both_cancels() {
+    let mut h = Harness::connected(&["a:1"]);
+    let (_, slot) = h.send_chain(Wait::No);
+    h.disconnect(slot);
+    h.respond("A a 30 - #1.1", "A a 1");
+
+    // The second chain is interrupted too.
+    let (slot, _) = h.request("A c 30 - if_granted=4 #5");
+    h.disconnect(slot);
+    h.accept_all();
+    let (slot, _) = h.request("A b 30 - #4.1");
+    h.all_lines();
+
+    h.reply(slot, "A b 2 #4.1");
+    let lines = Vec::from_iter(h.all_lines().into_iter().map(|(_, line)| line));
+    assert_eq!(lines[..2], ["C c #3.1", "C c #5.1"]);
+    assert!(lines[2].starts_with("A c "), "{lines:?}");
+}
+
+#[test]
+fn chained_requests_are_limited_in_sum() {
+    const SETS: usize = 20;
+    const MAX_CHAINED: usize = 8192;
+
+    let mut h = Harness::connected(&["a:1"]);
+    for set in 0..SETS {
+        let keys = (0..1000).map(|number| format!("{set}:{number:03}"));
+        h.submit(acquire_all(keys, Wait::Forever));
+    }
+    let lines = h.all_lines();
+    assert_eq!(lines.len(), SETS + MAX_CHAINED);
+
+    // The skips of the first set leave room for a chain of the last, which has had none.
+    let (slot, skipped) = lines
+        .iter()
+        .find(|(_, l)| l.starts_with("A 0:001"))
+        .unwrap();
+    h.reply(*slot, &format!("U 0:001 {}", tag(skipped)));
+    let (slot, first) = lines.iter().find(|(_, l)| l.starts_with("A 19:")).unwrap();
+    h.reply(*slot, &format!("A 19:000 1 {}", tag(first)));
+    assert_eq!(h.requests().len(), 999);
 }

@@ -372,3 +372,28 @@ fn full_session_accepts_release_and_close() {
     assert_eq!(h.result(releasing), None);
     assert_eq!(h.result(closing), None);
 }
+
+#[test]
+fn close_waits_while_confirmations_arrive() {
+    // One cancellation is confirmed every 0.8 s, until the server falls silent. Closing ends 1 s
+    // after the last confirmation, or else with the 5 s of a release.
+    const GAP: Micros = 800 * MS;
+    for (confirmations, duration) in [(2, 2 * GAP + CLOSE_TIMEOUT), (6, RETRANSMIT_TIMEOUT)] {
+        let mut h = Harness::connected(&["a:1"]);
+        for key in 0..10 {
+            h.acquire(&key.to_string(), Wait::Forever);
+        }
+        let closing = h.submit(Command::Close);
+
+        for key in 0..confirmations {
+            h.advance(GAP);
+            assert_eq!(h.result(closing), None);
+            h.respond(&format!("C {key}"), &format!("C {key} ok"));
+        }
+
+        h.advance(duration - confirmations * GAP - 1);
+        assert_eq!(h.result(closing), None);
+        h.advance(1);
+        assert_eq!(h.result(closing), Some(Ok(CallOutcome::Done)));
+    }
+}

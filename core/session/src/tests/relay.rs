@@ -396,3 +396,88 @@ fn node_closes_a_relay_that_has_carried_release_after_disconnect() {
     assert!(h.status(lock).held);
     assert_eq!(h.slots(), [0, 1, 2]);
 }
+
+#[test]
+fn standbys_that_have_answered_late_still_relay() {
+    let mut h = holder();
+    let lock = h.hold("brief", LONG_LEASE_MS, false).lock;
+
+    // The client's network is down, so the release is retransmitted to every node in turn.
+    let release = h.submit(Command::ReleaseLock { lock });
+    h.advance(4 * RETRANSMIT_INTERVAL);
+
+    // The active node answers first, and the redirects arrive after the release has ended.
+    for line in h.lines(0) {
+        h.reply(0, &format!("R brief ok {}", tag(&line)));
+    }
+    assert_eq!(h.result(release), Some(Ok(CallOutcome::Confirmed)));
+    h.advance_redirecting(SECOND);
+
+    h.disconnect(0);
+    h.await_relay_dial();
+}
+
+#[test]
+fn standby_relays_once_its_status_names_the_active_node() {
+    // The standby is suspect, because its hello names no active node.
+    let mut h = Harness::new(&NODES);
+    h.accept_as(0, "active", NODES[0], PEERS);
+    h.accept_as(1, "standby", "-", PEERS);
+    h.refuse(2);
+
+    // The active node falls silent. After the stall, the client asks the standby for its status.
+    h.acquire("k", Wait::Forever);
+    h.advance(STALL_AFTER);
+    h.lines(0);
+    h.reply(1, &standby_status(1, NODES[0]));
+
+    h.advance(RELAY_DELAY);
+    let mut dialed = h.relay_dials().into_iter();
+    assert!(dialed.any(|slot| h.sockets[&slot].address == NODES[1]));
+}
+
+/// Returns a client whose only call has failed before a relay was due, and that call's error.
+fn after_impatient_call(retry_for: Duration, wait: Wait) -> (Harness, Error) {
+    let mut h = Harness::with(&NODES, |config| config.retry_for = retry_for);
+    for slot in [1, 2] {
+        h.accept_as(slot, "standby", NODES[0], PEERS);
+    }
+
+    let call = h.acquire("k", wait);
+    for _ in 0..RELAY_DELAY / MS {
+        if h.sockets.contains_key(&0) {
+            h.refuse(0);
+        }
+        h.advance_redirecting(MS);
+        if let Some(result) = h.result(call) {
+            return (h, result.unwrap_err());
+        }
+    }
+    panic!("the call is still pending");
+}
+
+#[test]
+fn failed_call_gets_a_relay_for_the_next() {
+    let (mut h, _) = after_impatient_call(Duration::ZERO, Wait::Forever);
+
+    let (relay, _) = h.await_relay_dial();
+    h.accept_relay(relay);
+
+    let call = h.acquire("k", Wait::Forever);
+    h.respond("A k", "A k 100");
+    h.grant(call);
+}
+
+#[test]
+fn call_that_ends_before_its_relay_names_the_limit() {
+    let default = crate::config::DEFAULT_RETRY_FOR;
+    for (retry_for, wait, limit) in [
+        (default, wait_ms(100), "wait"),
+        (Duration::ZERO, wait_ms(5_000), "retry_for"),
+        (Duration::ZERO, Wait::No, "retry_for"),
+    ] {
+        let (_, error) = after_impatient_call(retry_for, wait);
+        let advice = format!("raise {limit} to leave time for a relay through a standby");
+        assert!(error.to_string().ends_with(&advice), "{error}");
+    }
+}

@@ -47,7 +47,8 @@ fn renews_earlier_keys_and_rolls_back() {
     let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire_set();
 
-    // The first key takes 250 ms of the 4 s wait, which leaves 3.75 s for the second.
+    // The first key is busy for 250 ms of the 4 s wait, which leaves 3.75 s for the second.
+    h.respond("A b 3 4 if_granted=", "U b");
     h.advance(250 * MS);
     h.respond("A a 3 4 ", "A a 1");
 
@@ -207,5 +208,24 @@ fn each_logged_key_has_one_acquire_and_one_release() {
                 format!("release b {outcome} 2 100ms"),
             ]
         );
+    }
+}
+
+#[test]
+fn unconfirmed_set_logs_one_warning() {
+    for closes in [false, true] {
+        let mut h = Harness::connected(&["a:1"]);
+        let lock = h.hold_set();
+        h.submit(Command::ReleaseLock { lock });
+
+        if closes {
+            h.submit(Command::Exit);
+        }
+        h.advance(RETRANSMIT_TIMEOUT);
+
+        assert_eq!(h.count_logs("release_failed"), 1);
+        let warning = h.logs.iter().find(|log| log.event == "release_failed");
+        let message = &warning.unwrap().message;
+        assert!(message.ends_with(r#"(key "a" and 1 more)"#), "{message}");
     }
 }

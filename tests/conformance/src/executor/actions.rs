@@ -126,14 +126,9 @@ impl Executor<'_> {
             None => String::new(),
         };
 
-        let chains = match node.setting("chains") {
-            Some(value) => format!(" chains={value}"),
-            None => String::new(),
-        };
-
         self.expand_addresses(&format!(
             "H 1 role={role} node={address} active={active} peers={peers} \
-             server=test{cluster}{chains}"
+             server=test{cluster} chains=1"
         ))
     }
 

@@ -30,13 +30,17 @@ impl Nemesis<'_> {
             return Ok(());
         };
 
+        let clients = self.some_clients();
+        if self.rng.bool() {
+            self.interrupt_releases(&clients)?;
+        }
+
         // Half of the cuts hit idle holders, and the others hit new calls.
         let hits_holders = self.rng.bool();
         if !hits_holders {
             self.release_free_keys();
         }
 
-        let clients = self.some_clients();
         let limit = self.cut_off(&clients, active);
 
         if hits_holders {
@@ -64,6 +68,21 @@ impl Nemesis<'_> {
             "a relay has outlasted the repair",
             has_no_relays,
         )
+    }
+
+    /// Briefly cuts `clients` off from every node during a release, so that all nodes answer late.
+    /// That must not keep the clients from asking for a relay afterwards.
+    fn interrupt_releases(&mut self, clients: &[Host]) -> Result {
+        for node in (0..self.nodes).map(Host::Node) {
+            for &client in clients {
+                self.world.inject(Fault::Cut(client, node));
+            }
+        }
+        self.release_free_keys();
+        self.wait(SECOND / 2..SECOND)?;
+
+        self.world.inject(Fault::Heal);
+        self.expect_grants(GRANT_TIME, "after a brief outage")
     }
 
     /// Restarts the clients that were closed and still hold a lock. They accept no calls, so the next

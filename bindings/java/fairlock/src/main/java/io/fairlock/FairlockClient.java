@@ -284,8 +284,9 @@ public final class FairlockClient implements AutoCloseable {
   /**
    * Closes the client. Pending and later calls fail with {@link ClientClosedException}. Held locks
    * stay held and usable until they are released. Each leadership is reported as lost, with {@link
-   * LostReason#CLOSED}. This method waits at most a second for the leaders to resign and for
-   * releases in flight. It is idempotent. See "Clients" in docs/semantics.md.
+   * LostReason#CLOSED}. This method waits a second for the leaders to resign and for releases in
+   * flight, or up to 5 s while their confirmations keep arriving. It is idempotent. See "Clients"
+   * in docs/semantics.md.
    */
   @Override
   public void close() {
