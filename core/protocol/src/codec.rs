@@ -99,10 +99,38 @@ impl<'a> Iterator for Fields<'a> {
 
 /// Splits at the first `separator`. The second part is `None` if there is no separator.
 pub(crate) fn split_once(bytes: &[u8], separator: u8) -> (&[u8], Option<&[u8]>) {
-    match bytes.iter().position(|&byte| byte == separator) {
+    match find_byte(bytes, separator) {
         Some(at) => (&bytes[..at], Some(&bytes[at + 1..])),
         None => (bytes, None),
     }
+}
+
+/// Returns the index of the first `byte`. Tokens and tags have up to 20 digits, which is too few for
+/// [`memchr`] to pay off, so this compares eight bytes at a time.
+#[inline]
+fn find_byte(bytes: &[u8], byte: u8) -> Option<usize> {
+    let (words, tail) = bytes.as_chunks();
+    for (index, word) in words.iter().enumerate() {
+        // XOR turns a matching byte into zero, which is the only value below 1.
+        let marks = mark_below(u64::from_le_bytes(*word) ^ splat(byte), 1);
+        if marks != 0 {
+            return Some(index * 8 + marks.trailing_zeros() as usize / 8);
+        }
+    }
+
+    let at = tail.iter().position(|&other| other == byte)?;
+    Some(words.len() * 8 + at)
+}
+
+/// Returns a word whose bytes all equal `byte`.
+pub(crate) const fn splat(byte: u8) -> u64 {
+    u64::from_le_bytes([byte; 8])
+}
+
+/// Marks the first byte of `word` that is below `limit`, by setting its top bit. The borrow of the
+/// subtraction may mark later bytes wrongly, so only the first mark is reliable.
+pub(crate) const fn mark_below(word: u64, limit: u8) -> u64 {
+    word.wrapping_sub(splat(limit)) & !word & splat(0x80)
 }
 
 /// Parses a canonical decimal number. Unlike `str::parse`, it rejects `+` and leading zeros.
@@ -120,12 +148,34 @@ pub(crate) fn split_number(bytes: &[u8]) -> Option<(u64, &[u8])> {
         _ => return None,
     };
 
+    while let Some((word, tail)) = rest.split_first_chunk()
+        && let Some(digits) = parse_eight_digits(*word)
+    {
+        number = number.checked_mul(100_000_000)?.checked_add(digits)?;
+        rest = tail;
+    }
     while let [digit @ b'0'..=b'9', tail @ ..] = rest {
         number = number.checked_mul(10)?.checked_add((digit - b'0').into())?;
         rest = tail;
     }
 
     Some((number, rest))
+}
+
+/// Parses eight decimal digits at once. Returns `None` if any byte is no digit.
+fn parse_eight_digits(bytes: [u8; 8]) -> Option<u64> {
+    // XOR turns exactly the digits into 0 to 9. Adding 0x76 sets the top bit of any larger byte
+    // that does not have it already.
+    let digits = u64::from_le_bytes(bytes) ^ splat(b'0');
+    if (digits | digits.wrapping_add(splat(0x76))) & splat(0x80) != 0 {
+        return None;
+    }
+
+    // Combine the neighbours into numbers of two, four and eight digits. The lower of two is the
+    // more significant.
+    let pairs = (digits * 10 + (digits >> 8)) & 0x00FF_00FF_00FF_00FF;
+    let fours = (pairs * 100 + (pairs >> 16)) & 0x0000_FFFF_0000_FFFF;
+    Some((fours & 0xFFFF) * 10_000 + (fours >> 32))
 }
 
 /// A value that can be written as a field.
@@ -199,5 +249,29 @@ impl<'a, B: BufMut> LineWriter<'a, B> {
     /// Terminates the line.
     pub(crate) fn finish(self) {
         self.0.put_u8(b'\n');
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Replaces each digit of each prefix of the largest number with every byte.
+    #[test]
+    fn scanning_words_agrees_with_scanning_bytes() {
+        let longest = format!("{}0", u64::MAX).into_bytes();
+        for len in 1..=longest.len() {
+            for (index, byte) in (0..len).flat_map(|i| (0..=u8::MAX).map(move |byte| (i, byte))) {
+                let mut field = longest[..len].to_vec();
+                field[index] = byte;
+
+                let text = String::from_utf8_lossy(&field);
+                let number = text.parse().ok().filter(|n: &u64| n.to_string() == text);
+                assert_eq!(parse_u64(&field), number, "{field:?}");
+
+                let space = field.iter().position(|&byte| byte == b' ');
+                assert_eq!(find_byte(&field, b' '), space, "{field:?}");
+            }
+        }
     }
 }

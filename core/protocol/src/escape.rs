@@ -4,7 +4,7 @@
 //! may be escaped, so every value has exactly one encoding. The `key` module makes one exception,
 //! for a name or prefix that is literally `-`.
 
-use crate::codec::{Encode, split_once};
+use crate::codec::{Encode, mark_below, splat, split_once};
 use bytes::BufMut;
 use std::borrow::Cow;
 
@@ -140,16 +140,13 @@ const fn needs_escape(byte: u8) -> bool {
 /// Returns the position of the first byte that [`needs_escape`], testing eight bytes at a time.
 #[inline]
 fn find_escape(bytes: &[u8]) -> Option<usize> {
-    let splat = |byte| u64::from_le_bytes([byte; 8]);
-    // Marks the first byte of `word` that is below `limit`, by setting its top bit. The borrow of
-    // the subtraction may mark later bytes wrongly, which is harmless: only the first mark is used.
-    let below = |word: u64, limit| word.wrapping_sub(splat(limit)) & !word & splat(0x80);
-
     let (words, tail) = bytes.as_chunks();
     for (index, word) in words.iter().enumerate() {
         let word = u64::from_le_bytes(*word);
         // XOR turns a matching byte into zero, which is the only value below 1.
-        let marks = below(word, 0x21) | below(word ^ splat(0x7F), 1) | below(word ^ splat(b'%'), 1);
+        let marks = mark_below(word, 0x21)
+            | mark_below(word ^ splat(0x7F), 1)
+            | mark_below(word ^ splat(b'%'), 1);
         if marks != 0 {
             return Some(index * 8 + marks.trailing_zeros() as usize / 8);
         }
