@@ -5,7 +5,8 @@ use crate::log::LogRecord;
 use crate::types::{FollowRedirects, Holders, KeyState, Leader, LockPage, Member, Status, Waiters};
 use crate::{Address, Namespace};
 use fairlock_protocol::{ClientId, Key, MemberChange, Millis, Mode, Token, Value, Wait};
-use std::hash::{DefaultHasher, Hasher};
+use rustc_hash::FxHasher;
+use std::hash::Hasher;
 use std::time::Duration;
 
 /// Session settings, already validated. Not `Debug`, because they contain the secret.
@@ -81,14 +82,14 @@ impl From<u64> for LockId {
 }
 
 /// Stands for a key in an index, so that the index neither copies keys nor compares their bytes.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct KeyHash(u64);
 
 impl KeyHash {
     pub(crate) fn of(key: &Key) -> KeyHash {
         // Unlike the hasher of a `HashMap`, this one has no random seed, so the session stays
         // deterministic.
-        let mut hasher = DefaultHasher::new();
+        let mut hasher = FxHasher::default();
         hasher.write(key.bytes());
         KeyHash(hasher.finish())
     }
@@ -263,6 +264,8 @@ impl Command {
 }
 
 /// The result of a successful [`Command`].
+///
+/// Every call moves it several times, so the large results are boxed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[allow(missing_docs, reason = "the variants describe their fields")]
 pub enum CallOutcome {
@@ -289,7 +292,7 @@ pub enum CallOutcome {
     /// The lock is no longer held. If it was lost, the error describes the loss.
     Ended(Option<Error>),
     /// The state of a key.
-    Key(KeyState),
+    Key(Box<KeyState>),
     /// The head of a key's queue.
     Waiters(Waiters),
     /// The holders of a key.
@@ -299,7 +302,7 @@ pub enum CallOutcome {
     /// A page of held locks.
     Locks(LockPage),
     /// A server's status.
-    Status(Status),
+    Status(Box<Status>),
     /// The members of a Raft cluster.
     Members(Vec<Member>),
 }
@@ -340,10 +343,17 @@ pub enum ClientEvent {
     },
     /// A lock was lost. Emitted at most once per lock.
     Lost { lock: LockId, reason: LostReason },
-    /// Something happened that the application should log.
-    Log(LogRecord),
+    /// Something happened that the application should log. The record is boxed, because it would
+    /// otherwise set the size of every event.
+    Log(Box<LogRecord>),
     /// The session has ended and needs no more I/O or timers.
     Finished,
+}
+
+impl ClientEvent {
+    pub(crate) fn log(record: LogRecord) -> ClientEvent {
+        ClientEvent::Log(Box::new(record))
+    }
 }
 
 /// A snapshot of a lock's state. The default describes an unknown lock.

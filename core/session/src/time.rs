@@ -1,10 +1,7 @@
 //! Time units and a queue of deadlines.
 
-use crate::maps;
 use fairlock_protocol::Millis;
-use rustc_hash::FxHashMap;
 use std::collections::BTreeSet;
-use std::hash::Hash;
 use std::ops::{Add, AddAssign, Sub};
 use std::time::Duration;
 
@@ -77,45 +74,47 @@ pub(crate) fn seconds(time: Micros) -> f64 {
 pub(crate) fn earliest<const N: usize>(deadlines: [Option<Timestamp>; N]) -> Option<Timestamp> {
     // `flatten().min()` compiles to a branch on the unused payload of `None`. That is harmless, but
     // valgrind reports it in every C program.
-    let deadlines = deadlines.map(|deadline| deadline.unwrap_or(Timestamp::NEVER));
-    deadlines
-        .into_iter()
-        .min()
-        .filter(|at| *at != Timestamp::NEVER)
+    let mut earliest = Timestamp::NEVER;
+    for deadline in deadlines {
+        earliest = earliest.min(deadline.unwrap_or(Timestamp::NEVER));
+    }
+    (earliest != Timestamp::NEVER).then_some(earliest)
 }
 
-/// At most one deadline per key. Equal deadlines expire in key order.
+/// A queue of deadlines. Equal deadlines expire in key order.
+///
+/// The owner of a key stores its deadline, so that an unchanged one costs no lookup.
 pub(crate) struct Timers<K> {
     queue: BTreeSet<(Timestamp, K)>,
-    deadlines: FxHashMap<K, Timestamp>,
 }
 
 impl<K> Default for Timers<K> {
     fn default() -> Self {
         Timers {
             queue: BTreeSet::new(),
-            deadlines: FxHashMap::default(),
         }
     }
 }
 
-impl<K: Copy + Ord + Hash> Timers<K> {
-    /// Replaces or clears the deadline of `key`.
-    pub(crate) fn set(&mut self, key: K, deadline: Option<Timestamp>) {
-        let previous = match deadline {
-            Some(deadline) => self.deadlines.insert(key, deadline),
-            None => maps::remove(&mut self.deadlines, &key),
-        };
-        if previous == deadline {
+impl<K: Copy + Ord> Timers<K> {
+    /// Replaces or clears the deadline of `key`. `timer` is the owner's copy of that deadline.
+    pub(crate) fn set(
+        &mut self,
+        key: K,
+        timer: &mut Option<Timestamp>,
+        deadline: Option<Timestamp>,
+    ) {
+        if *timer == deadline {
             return;
         }
 
-        if let Some(previous) = previous {
+        if let Some(previous) = *timer {
             self.queue.remove(&(previous, key));
         }
         if let Some(deadline) = deadline {
             self.queue.insert((deadline, key));
         }
+        *timer = deadline;
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Timestamp> {
@@ -131,21 +130,9 @@ impl<K: Copy + Ord + Hash> Timers<K> {
         due.map(|&(_, key)| key)
     }
 
-    /// Removes the earliest timer and returns its key, if it is due at `now`.
-    pub(crate) fn pop_expired(&mut self, now: Timestamp) -> Option<K> {
-        let &(deadline, key) = self.queue.first()?;
-        if deadline > now {
-            return None;
-        }
-
-        self.set(key, None);
-        Some(key)
-    }
-
     /// Returns every timer, earliest first.
     #[cfg(any(test, feature = "test-util"))]
     pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = (Timestamp, K)> {
-        assert_eq!(self.queue.len(), self.deadlines.len());
         self.queue.iter().copied()
     }
 }

@@ -233,9 +233,11 @@ impl Client {
     /// ```
     pub fn locked(&self, key: impl AsRef<[u8]>) -> Call<bool> {
         let command = self.key(key).map(|key| Command::Inspect { key });
-        Call::new(self.handle(), command, |outcome, _| {
-            matches!(outcome, CallOutcome::Key(KeyState::Held(_)))
-        })
+        Call::new(
+            self.handle(),
+            command,
+            |outcome, _| matches!(outcome, CallOutcome::Key(state) if matches!(*state, KeyState::Held(_))),
+        )
     }
 
     /// Evicts the current grants of `key`. Returns false if there are none.
@@ -431,7 +433,7 @@ impl Client {
     pub fn inspect(&self, key: impl AsRef<[u8]>) -> Call<KeyState> {
         let command = self.key(key).map(|key| Command::Inspect { key });
         Call::new(self.handle(), command, |outcome, _| match outcome {
-            CallOutcome::Key(state) => state,
+            CallOutcome::Key(state) => *state,
             other => unreachable!("inspect returned {other:?}"),
         })
     }
@@ -559,7 +561,7 @@ impl Client {
             self.handle(),
             Ok(Command::Status),
             |outcome, _| match outcome {
-                CallOutcome::Status(status) => status,
+                CallOutcome::Status(status) => *status,
                 other => unreachable!("status returned {other:?}"),
             },
         )

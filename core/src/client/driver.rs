@@ -4,7 +4,7 @@
 //! input to the session, writes the resulting requests, and learns its next deadline. When that
 //! deadline arrives, the task first reads its sockets once more, and only then fires the timeouts.
 
-use super::state::SharedClient;
+use super::state::{Callbacks, SharedClient};
 use crate::sys::clock;
 use crate::worker;
 use fairlock_session::{Micros, Timestamp};
@@ -64,9 +64,10 @@ async fn drive_until_deadline(shared: &SharedClient, buffer: &mut [u8]) -> Stop 
     let mut timer = pin!(sleep(Duration::from_micros(MAX_SLEEP)));
     let mut armed = Timestamp(clock::now()) + MAX_SLEEP;
     let mut is_first_iteration = true;
+    let mut callbacks = Callbacks::default();
 
     poll_fn(|cx| {
-        let deadline = shared.with(|state, now| {
+        let deadline = shared.with_as_driver(&mut callbacks, |state, now| {
             state.poll_input(cx, buffer, now);
             if is_first_iteration {
                 is_first_iteration = false;

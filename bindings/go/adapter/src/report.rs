@@ -27,11 +27,14 @@ pub(crate) fn outcome(outcome: &CallOutcome) {
         }
         CallOutcome::NotAcquired(timeout) => error_as("not_acquired", timeout),
         CallOutcome::Confirmed | CallOutcome::Evicted(Some(_)) => host::confirmed(),
-        CallOutcome::Key(KeyState::Free { waiters }) => host::count(*waiters),
-        CallOutcome::Key(KeyState::Held(held)) => {
-            host::count(held.waiters);
-            holder(held);
-        }
+        CallOutcome::Key(state) => match &**state {
+            KeyState::Free { waiters } => host::count(*waiters),
+            KeyState::Held(held) => {
+                host::count(held.waiters);
+                holder(held);
+            }
+            _ => {}
+        },
         CallOutcome::Holders(holders) => {
             host::count(holders.count);
             holders.first.iter().for_each(holder);

@@ -3,12 +3,11 @@
 //! [`node_selector`](crate::pool::node_selector) defines *own node* and *suspect*.
 
 use crate::io::{KeyHash, OperationId, PoolSlot};
-use crate::maps;
+use crate::maps::{self, MultiMap};
 use crate::pool::Pool;
 use crate::pool::node_selector::Rank;
 use fairlock_protocol::{Key, Tag};
 use rustc_hash::FxHashMap;
-use std::collections::BTreeMap;
 
 /// Where a request should go.
 #[derive(Clone, Copy)]
@@ -27,7 +26,7 @@ pub(crate) struct Router {
     /// the key: later requests for it normally use the same connection, so that they do not
     /// overtake the earlier request (Clients 14). [`Self::route`] has the exceptions. Keys whose
     /// hashes collide share a connection in the same way.
-    pins: BTreeMap<(KeyHash, OperationId), PoolSlot>,
+    pins: MultiMap<KeyHash, (OperationId, PoolSlot)>,
     /// The operation that each tag number belongs to.
     owners: FxHashMap<u64, OperationId>,
     /// The number of requests in the chains of all exchanges.
@@ -38,7 +37,7 @@ impl Router {
     pub(crate) fn new(pool: Pool) -> Router {
         Router {
             pool,
-            pins: BTreeMap::new(),
+            pins: MultiMap::default(),
             owners: FxHashMap::default(),
             chained_requests: 0,
         }
@@ -97,16 +96,15 @@ impl Router {
         key: KeyHash,
         id: OperationId,
     ) -> Option<(OperationId, PoolSlot)> {
-        let ((pinned_key, earlier), slot) = self.pins.range(..(key, id)).next_back()?;
-        (*pinned_key == key).then_some((*earlier, *slot))
+        self.pins.last_before(key, (id, PoolSlot::MIN))
     }
 
     pub(crate) fn pin(&mut self, key: KeyHash, id: OperationId, slot: PoolSlot) {
-        self.pins.insert((key, id), slot);
+        self.pins.insert(key, (id, slot));
     }
 
-    pub(crate) fn unpin(&mut self, key: KeyHash, id: OperationId) {
-        self.pins.remove(&(key, id));
+    pub(crate) fn unpin(&mut self, key: KeyHash, id: OperationId, slot: PoolSlot) {
+        self.pins.remove(key, (id, slot));
     }
 
     pub(crate) fn tag_owner(&self, tag: Tag) -> Option<OperationId> {
@@ -159,12 +157,10 @@ impl Router {
                 in_flight[sent.connection.slot] += 1;
             }
 
-            let key = exchange.key().map(KeyHash::of);
-            if let Some(&slot) = key.and_then(|key| self.pins.get(&(key, exchange.id))) {
-                assert_eq!(
-                    exchange.current().map(|sent| sent.connection.slot),
-                    Some(slot)
-                );
+            if let Some(key) = exchange.key().map(KeyHash::of)
+                && let Some(sent) = exchange.current()
+                && self.pins.contains(key, (exchange.id, sent.connection.slot))
+            {
                 pins += 1;
             }
         }
@@ -172,7 +168,7 @@ impl Router {
         let chained = exchanges.iter().map(|exchange| exchange.chain_len());
         assert_eq!(self.chained_requests, chained.sum());
         assert_eq!(self.owners, tags);
-        assert_eq!(self.pins.len(), pins, "a pin has outlived its operation");
+        assert_eq!(self.pins.len(), pins, "a pin has outlived its transmission");
         for (connection, count) in self.pool.iter().zip(in_flight) {
             assert_eq!(connection.stream.liveness.in_flight(), count);
         }

@@ -131,8 +131,11 @@ impl LaterKeys {
         exchange: &mut Exchange,
         cx: &mut OpContext,
     ) {
-        let chain = exchange.take_chain(&mut cx.router);
-        for (later, sent) in self.keys.iter_mut().zip(chain) {
+        for later in &mut self.keys {
+            let Some(sent) = exchange.pop_chained(&mut cx.router) else {
+                break;
+            };
+
             let tag = Tag {
                 attempt: 1,
                 ..sent.tag

@@ -10,6 +10,8 @@ use std::collections::BTreeSet;
 /// An operation's state machine together with its exchange.
 pub(crate) struct OpTask<T: ?Sized> {
     pub(crate) exchange: Exchange,
+    /// The task's entry in the scheduler's timers.
+    timer: Option<Timestamp>,
     pub(crate) operation: T,
 }
 
@@ -17,6 +19,7 @@ impl<T> OpTask<T> {
     pub(crate) fn new(exchange: Exchange, operation: T) -> Box<OpTask<T>> {
         Box::new(OpTask {
             exchange,
+            timer: None,
             operation,
         })
     }
@@ -63,7 +66,7 @@ impl<T: ?Sized> Scheduler<T> {
     }
 
     /// Stores a task until its next input or `deadline`, or drops it if it has finished.
-    pub(crate) fn schedule(&mut self, task: Box<OpTask<T>>, deadline: Option<Timestamp>) {
+    pub(crate) fn schedule(&mut self, mut task: Box<OpTask<T>>, deadline: Option<Timestamp>) {
         let Exchange { id, state, .. } = task.exchange;
         debug_assert!(!self.tasks.contains_key(&id), "operation IDs are unique");
 
@@ -78,9 +81,9 @@ impl<T: ?Sized> Scheduler<T> {
         }
 
         if state == RouteState::Finished {
-            self.timers.set(id, None);
+            self.timers.set(id, &mut task.timer, None);
         } else {
-            self.timers.set(id, deadline);
+            self.timers.set(id, &mut task.timer, deadline);
             self.tasks.insert(id, task);
         }
     }
@@ -91,7 +94,10 @@ impl<T: ?Sized> Scheduler<T> {
 
     /// Returns an operation whose deadline has passed, and clears its timer. The task stays stored.
     pub(crate) fn pop_due(&mut self, now: Timestamp) -> Option<OperationId> {
-        self.timers.pop_expired(now)
+        let id = self.timers.expired(now).next()?;
+        let task = self.tasks.get_mut(&id).expect("no task is running");
+        self.timers.set(id, &mut task.timer, None);
+        Some(id)
     }
 
     /// Returns all operations in call order.
@@ -119,6 +125,7 @@ impl<T: ?Sized> Scheduler<T> {
     #[cfg(any(test, feature = "test-util"))]
     pub(crate) fn check_invariants(&self) {
         let timed: BTreeSet<_> = self.timers.iter().map(|(_, id)| id).collect();
+        assert_eq!(timed.len(), self.timers.iter().len());
         for id in timed.iter().chain(&self.awaiting_connection) {
             assert!(self.tasks.contains_key(id), "{id:?} has finished");
         }

@@ -7,7 +7,7 @@
 use crate::Address;
 use crate::delivery::errors;
 use crate::delivery::exchange::{Exchange, Trigger};
-use crate::io::{PoolConnectionId, PoolSlot};
+use crate::io::{OperationId, PoolConnectionId, PoolSlot};
 use crate::ops::operation::{OpContext, OpInput};
 use crate::ops::release::ReleaseOp;
 use crate::ops::renew::{RenewOp, VerifyCause};
@@ -19,7 +19,7 @@ use crate::pool::node_selector::Event;
 use crate::session::transitions;
 use crate::text::quote;
 use crate::time::Timestamp;
-use fairlock_protocol::{ErrorCode, Key, KeyRef, Opcode, Reply, Tag, limits, take_line};
+use fairlock_protocol::{ErrorCode, Key, Opcode, Reply, Tag, limits, split_line};
 
 /// Handles received bytes. After an error the caller must close the connection.
 pub(crate) fn receive(
@@ -32,59 +32,83 @@ pub(crate) fn receive(
         return Ok(());
     };
     connection.stream.liveness.on_receive(cx.now);
-    connection.stream.receive_buffer.extend_from_slice(bytes);
+
+    // The replies borrow the buffer, so it leaves the connection while they are handled.
+    let mut buffer = std::mem::take(&mut connection.stream.receive_buffer);
+    buffer.extend_from_slice(bytes);
 
     let too_long =
         |_| AttemptError::Protocol(format!("reply exceeds {} bytes", limits::LINE_BYTES));
+    let mut consumed = 0;
     // Look the connection up for each line, because handling a reply can close it.
-    while let Some(connection) = cx.router.pool.get_mut(id)
-        && let Some(line) = take_line(&mut connection.stream.receive_buffer).map_err(too_long)?
-    {
-        let reply = Reply::parse(&line).ok_or_else(|| unexpected(&line))?;
+    while let Some(connection) = cx.router.pool.get_mut(id) {
+        let Some((line, len)) = split_line(&buffer[consumed..]).map_err(too_long)? else {
+            buffer.drain(..consumed);
+            connection.stream.receive_buffer = buffer;
+            break;
+        };
+        consumed += len;
+
+        let Some(reply) = &Reply::parse(line) else {
+            return Err(unexpected(line));
+        };
         let inbound = InboundReply {
             slot: id.slot,
-            line: &line,
+            line,
             reply,
         };
 
-        if let Reply::Hello(hello) = &inbound.reply {
-            cx.router.pool.handle_hello(id.slot, hello, cx.now);
-            transitions::select_cluster(cx);
-        } else if let Reply::GrantEnded {
-            key,
-            token,
-            eviction,
-        } = inbound.reply
-        {
-            // The sender may no longer be the active node, so the notification alone does not lose
-            // the lock. Ask the active node whether it still has the grant.
-            if let Some(lock) = cx.locks.find(key, token) {
-                cx.locks.update(lock, |lock| lock.eviction = eviction);
-                RenewOp::verify(lock, VerifyCause::Notification, cx);
+        match *reply {
+            Reply::Hello(ref hello) => {
+                cx.router.pool.handle_hello(id.slot, hello, cx.now);
+                transitions::select_cluster(cx);
             }
-        } else if inbound.reply == Reply::UnknownNotification {
-            continue;
-        } else if connection.is_up() {
-            inbound.handle(identity, cx)?;
-        } else {
-            inbound.handle_during_handshake(cx)?;
+            Reply::GrantEnded {
+                key,
+                token,
+                eviction,
+            } => {
+                // The sender may no longer be the active node, so the notification alone does not
+                // lose the lock. Ask the active node whether it still has the grant.
+                if let Some(lock) = cx.locks.find(key, token) {
+                    cx.locks.update(lock, |lock| lock.eviction = eviction);
+                    RenewOp::verify(lock, VerifyCause::Notification, cx);
+                }
+            }
+            Reply::UnknownNotification => {}
+            _ if connection.is_up() => inbound.handle(identity, cx)?,
+            _ => inbound.handle_during_handshake(cx)?,
         }
     }
 
     Ok(())
 }
 
+/// The operation that a reply answers, and the reply's tag.
+struct Recipient {
+    operation: OperationId,
+    tag: Tag,
+}
+
+impl Recipient {
+    /// Returns `None` if `exchange` has another opcode. A cancel has the tag of its acquire.
+    fn of(exchange: &Exchange, opcode: Opcode, tag: Tag) -> Option<Recipient> {
+        let operation = exchange.id;
+        (exchange.opcode() == opcode).then_some(Recipient { operation, tag })
+    }
+}
+
 /// A reply and the connection that it arrived on.
 struct InboundReply<'a> {
     slot: PoolSlot,
     line: &'a [u8],
-    reply: Reply<'a>,
+    reply: &'a Reply<'a>,
 }
 
 impl InboundReply<'_> {
     /// Handles a reply other than the hello on a connection that is not established yet.
     fn handle_during_handshake(&self, cx: &mut OpContext) -> Result<(), AttemptError> {
-        match &self.reply {
+        match self.reply {
             // Ignore the announcement, because the sender may turn out to be in another cluster. If
             // it is in this cluster, its redirects will lead to the active node.
             Reply::ActiveChanged { .. } => Ok(()),
@@ -101,7 +125,7 @@ impl InboundReply<'_> {
     /// Handles a reply on an established connection. The results of requests for a single key are
     /// handled here, and all other replies by [`Self::handle_other`].
     fn handle(&self, identity: &mut HelloIdentity, cx: &mut OpContext) -> Result<(), AttemptError> {
-        let (opcode, key, tag) = match self.reply {
+        let (opcode, key, tag) = match *self.reply {
             Reply::Granted { key, tag, .. }
             | Reply::TimedOut { key, tag, .. }
             | Reply::Skipped { key, tag } => (Opcode::Acquire, key, tag),
@@ -118,15 +142,25 @@ impl InboundReply<'_> {
             Reply::Observed { key, tag, .. } => (Opcode::Observe, key, Some(tag)),
             _ => return self.handle_other(cx),
         };
-        self.check_key(key, tag, cx)?;
+
+        // The reply must have a tag, and not that of a request for another key.
+        let tag = tag.ok_or_else(|| unexpected(self.line))?;
+        let exchange = find_exchange(tag, cx);
+        if let Some(exchange) = exchange
+            && exchange.key().map(Key::as_ref) != Some(key)
+            && !exchange.is_chained(tag)
+        {
+            return Err(unexpected(self.line));
+        }
+        let recipient = exchange.and_then(|exchange| Recipient::of(exchange, opcode, tag));
 
         // A grant commits the client to the cluster that it has chosen.
         if matches!(self.reply, Reply::Granted { .. } | Reply::Attached { .. }) {
             cx.router.pool.selector.record_grant();
         }
-        let delivered = self.deliver(opcode, tag, cx);
+        let delivered = self.deliver_to(recipient, opcode, cx);
 
-        match self.reply {
+        match *self.reply {
             Reply::Granted { token, .. } => {
                 identity.observe_token(token);
                 // Release the grant if no acquire was waiting for it, unless it duplicates a grant
@@ -135,7 +169,7 @@ impl InboundReply<'_> {
                     && !cx.locks.contains_token(token)
                     && cx.late_grants.start_release(token)
                 {
-                    let force = tag.is_some_and(|tag| cx.late_grants.needs_force(tag));
+                    let force = cx.late_grants.needs_force(tag);
                     ReleaseOp::by_token(key.to_key(), token, force, None, cx);
                 }
             }
@@ -150,7 +184,7 @@ impl InboundReply<'_> {
 
     /// Handles everything except the results of requests for a single key.
     fn handle_other(&self, cx: &mut OpContext) -> Result<(), AttemptError> {
-        match self.reply {
+        match *self.reply {
             Reply::Pong { tag } => transitions::handle_pong(self.slot, tag, cx),
             Reply::ActiveChanged { address } => {
                 if let Ok(node) = Address::parse(address) {
@@ -212,30 +246,12 @@ impl InboundReply<'_> {
         let tag = cx.router.pool[self.slot].stream.status_tags.pop_front();
         self.deliver(Opcode::Status, tag, cx);
 
-        if let Reply::Status(status) = &self.reply
+        if let Reply::Status(status) = self.reply
             && let Some(Ok(active)) = status.active.map(Address::parse)
         {
             cx.router.pool.record_referral(&active, self.slot);
             let event = Event::Status(active);
             cx.router.pool.handle_event(event, self.slot, cx.now);
-        }
-    }
-
-    /// Rejects a reply that has no tag, or the tag of a request for another key.
-    fn check_key(
-        &self,
-        key: KeyRef<'_>,
-        tag: Option<Tag>,
-        cx: &OpContext,
-    ) -> Result<(), AttemptError> {
-        let tag = tag.ok_or_else(|| unexpected(self.line))?;
-        match find_exchange(tag, cx) {
-            Some(exchange)
-                if exchange.key().map(Key::as_ref) != Some(key) && !exchange.is_chained(tag) =>
-            {
-                Err(unexpected(self.line))
-            }
-            _ => Ok(()),
         }
     }
 
@@ -246,7 +262,7 @@ impl InboundReply<'_> {
             && exchange.opcode() == opcode
             && exchange.is_current(tag, self.slot)
         {
-            cx.dispatch(exchange.id, OpInput::Row(&self.reply));
+            cx.dispatch(exchange.id, OpInput::Row(self.reply));
         }
     }
 
@@ -255,8 +271,14 @@ impl InboundReply<'_> {
         !matches!(self.reply, Reply::Redirect { .. } | Reply::Error { .. })
     }
 
+    /// Delivers a final reply to the operation that has `tag`, if there is one.
+    fn deliver(&self, opcode: Opcode, tag: Option<Tag>, cx: &mut OpContext) {
+        let recipient = tag.and_then(|tag| Recipient::of(find_exchange(tag, cx)?, opcode, tag));
+        self.deliver_to(recipient, opcode, cx);
+    }
+
     /// Delivers a final reply. Returns false if no operation was expecting it.
-    fn deliver(&self, opcode: Opcode, tag: Option<Tag>, cx: &mut OpContext) -> bool {
+    fn deliver_to(&self, recipient: Option<Recipient>, opcode: Opcode, cx: &mut OpContext) -> bool {
         let now = cx.now;
         // A result shows that this node is serving requests. Record that even if the operation has
         // ended, as it has if another node answered a retransmission first.
@@ -270,11 +292,8 @@ impl InboundReply<'_> {
         }
 
         let mut delivered = false;
-        if let Some(tag) = tag
-            && let Some(exchange) = find_exchange(tag, cx)
-            && exchange.opcode() == opcode
-        {
-            cx.dispatch_with(exchange.id, |exchange, router| {
+        if let Some(Recipient { operation, tag }) = recipient {
+            cx.dispatch_with(operation, |exchange, router| {
                 let current = exchange.is_current(tag, self.slot);
                 if !current && exchange.is_chained(tag) {
                     exchange.handle_chained_reply(tag, router);
@@ -335,7 +354,7 @@ impl InboundReply<'_> {
         now: Timestamp,
     ) -> Option<OpInput<'_>> {
         let slot = self.slot;
-        let reply = &self.reply;
+        let reply = self.reply;
 
         match *reply {
             // `unavailable` means that no node is active, or that this node cannot complete the

@@ -205,7 +205,7 @@ impl Harness {
                     assert!(previous.is_none(), "completed twice");
                 }
                 ClientEvent::Lost { lock, reason } => self.lost.push((lock, reason)),
-                ClientEvent::Log(record) => self.logs.push(record),
+                ClientEvent::Log(record) => self.logs.push(*record),
                 ClientEvent::Finished => self.finished = true,
             }
         }

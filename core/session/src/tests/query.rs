@@ -185,7 +185,7 @@ fn decodes_key_state(h: &mut Harness) {
     let Some(Ok(CallOutcome::Key(state))) = h.result(call) else {
         panic!("no state");
     };
-    let KeyState::Held(held) = state else {
+    let KeyState::Held(held) = *state else {
         panic!("free");
     };
     assert_eq!(held.waiters, 2);
