@@ -52,7 +52,7 @@ interface LocksQuery {
 export class CompletionQueue {
   constructor(onReady: () => void)
 
-  drain(): unknown[]
+  drain(push: (...elements: unknown[]) => number): unknown[]
   uncork(): void
   cancel(id: CallId): void
   nextLog(): AnyLogRecord | null

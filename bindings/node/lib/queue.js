@@ -28,11 +28,8 @@ const WAKEUPS_PER_YIELD = 8
 /** The id of the completion that announces log records. */
 const LOG_ID = -1
 
-// A batch is a flat array. These are the positions within each completion, as in src/queue.rs.
-const ID_SLOT = 0
-const ERROR_SLOT = 1
-const VALUE_SLOT = 2
-const SLOT_COUNT = 3
+/** The addon fills a batch with this function. */
+const { push } = Array.prototype
 
 /**
  * The `(error, value)` callbacks of pending operations, by call id.
@@ -108,16 +105,26 @@ function onReady() {
 
 function drain() {
   inBatch = true
-  const batch = queue.drain()
-  for (let start = 0; start < batch.length; start += SLOT_COUNT) {
-    const id = /** @type {CallId} */ (batch[start + ID_SLOT])
-    const error = /** @type {ErrorInfo | undefined} */ (batch[start + ERROR_SLOT])
-    complete(id, error, batch[start + VALUE_SLOT])
+
+  // src/batch.rs describes the layout.
+  const batch = queue.drain(push)
+  let completions = 0
+  for (let index = 0; index < batch.length; completions++) {
+    const id = /** @type {CallId} */ (batch[index++])
+    const count = /** @type {number} */ (batch[index++])
+    if (count === 0) {
+      complete(id, /** @type {ErrorInfo} */ (batch[index++]), undefined)
+    } else if (count === 1) {
+      complete(id, undefined, batch[index++])
+    } else {
+      complete(id, undefined, batch.slice(index, index + count))
+      index += count
+    }
   }
 
   // If the addon returns several completions, it corks this thread: it buffers the requests that
   // the continuations start, so that `endBatch` can write them together.
-  const corked = batch.length > SLOT_COUNT
+  const corked = completions > 1
   // `endBatch` must follow the continuations, which are microtasks. A tick that a microtask
   // schedules runs after all microtasks, but still in the same event loop iteration.
   Promise.resolve().then(() => nextTick(endBatch, corked))

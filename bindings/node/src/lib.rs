@@ -15,6 +15,7 @@
     reason = "errors are converted to JavaScript at once"
 )]
 
+mod batch;
 mod client;
 mod convert;
 mod error;

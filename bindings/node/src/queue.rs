@@ -11,6 +11,7 @@
 //! them one by one. They are held back while a completion that reports the loss of a lock is
 //! undelivered, so that a record does not overtake the loss that it reports.
 
+use crate::batch::{Batch, Push};
 use crate::error::{ErrorInfo, Result};
 use crate::types::{LogRecord, to_millis};
 use fairlock::__internal::queue::{self, Completer, LockNumber, UndeliveredLock};
@@ -29,15 +30,6 @@ pub(crate) type CallId = i64;
 /// The id of the completion that announces log records.
 const LOG_ID: CallId = -1;
 
-/// The positions within each completion of a batch, as in `lib/queue.js`. An object per completion
-/// would cost about 6% more instructions per acquire and release.
-mod slot {
-    pub(super) const ID: u32 = 0;
-    pub(super) const ERROR: u32 = 1;
-    pub(super) const VALUE: u32 = 2;
-    pub(super) const COUNT: u32 = 3;
-}
-
 /// A weak function: it keeps the event loop alive only while it is referenced.
 type Waker = ThreadsafeFunction<(), (), (), Status, false, true>;
 
@@ -48,7 +40,7 @@ type Queue = queue::CompletionQueue<CallValue>;
 
 /// A result that is converted once it reaches the JavaScript thread.
 pub(crate) enum CallValue {
-    /// Becomes the result of [`pack_grant`].
+    /// See [`Batch::add_grant`].
     Grant(UndeliveredLock),
     /// The result of a release. If it is confirmed and the lock was still held, delivery frees the
     /// handle, and the value is the lock's lease in milliseconds, which JavaScript can no longer
@@ -76,19 +68,20 @@ impl CallValue {
         }
     }
 
-    /// Converts the result. This also assigns the handle of a grant, or frees that of a release.
-    fn deliver<'a>(self, env: &'a Env, queue: &Queue) -> napi::Result<Unknown<'a>> {
+    /// Adds the result to `batch`. This also assigns the handle of a grant, or frees that of a
+    /// release.
+    fn deliver(self, id: CallId, batch: &mut Batch<'_>, queue: &Queue) -> napi::Result<()> {
         match self {
             Self::Grant(grant) => {
                 let (handle, lock) = queue.deliver(grant).expect("Node.js does not fork");
-                pack_grant(env, handle, &lock)?.into_unknown(env)
+                batch.add_grant(id, handle, &lock)
             }
             Self::Release { handle, was_held } => match queue.free_if_released(handle) {
-                Some(lease) => to_millis(lease).into_unknown(env),
-                None => was_held.into_unknown(env),
+                Some(lease) => batch.add_value(id, to_millis(lease)),
+                None => batch.add_value(id, was_held),
             },
-            Self::Other(convert) => convert(env),
-            Self::Failure(error) => (*error).into_unknown(env),
+            Self::Other(convert) => batch.add_value(id, convert(batch.env())?),
+            Self::Failure(error) => batch.add_error(id, *error),
         }
     }
 }
@@ -97,20 +90,6 @@ impl From<fairlock::Error> for CallValue {
     fn from(error: fairlock::Error) -> Self {
         Self::Failure(Box::new(error.into()))
     }
-}
-
-/// Returns `[handle, key, token, key, token, ...]` for `unpackGrant` in `lib/lock.js`, with each
-/// byte of a key as one Latin-1 character. Objects would cost over 3% more instructions per acquire
-/// and release.
-fn pack_grant<'a>(env: &'a Env, handle: LockNumber, lock: &Lock) -> napi::Result<Array<'a>> {
-    // This is the length for one key. The array grows for a set.
-    let mut array = env.create_array(3)?;
-    array.set(0, handle as i64)?;
-    for (index, (key, token)) in (1..).step_by(2).zip(lock.tokens()) {
-        array.set(index, env.create_string_latin1(key)?)?;
-        array.set(index + 1, token.get())?;
-    }
-    Ok(array)
 }
 
 /// Counts a loss from its completion until it is delivered or discarded.
@@ -168,39 +147,36 @@ impl CompletionQueue {
         })
     }
 
-    /// Removes all completions, and returns them as a flat array of [`slot`]s.
+    /// Removes all completions, and returns them as a [`Batch`].
     ///
     /// A batch of several completions corks this thread, so that the requests of the resumed tasks
     /// are written together. The caller must then call [`uncork`](Self::uncork).
     #[napi(catch_unwind)]
-    pub fn drain<'a>(&self, env: &'a Env) -> napi::Result<Array<'a>> {
-        let batch = self.inner.drain();
+    pub fn drain<'a>(&self, env: &'a Env, push: Push<'a>) -> napi::Result<Array<'a>> {
+        let completed = self.inner.drain();
         // Check for log records after the drain. A record sends no wake-up while completions are
         // queued, so an earlier check could miss one that nothing would announce later.
         let has_logs = self.inner.has_logs();
 
         // A cancelled call has no value, and is left out of the batch.
-        let results = batch.iter().filter(|(_, value)| value.is_some()).count();
+        let results = completed
+            .iter()
+            .filter(|(_, value)| value.is_some())
+            .count();
         let count = results + usize::from(has_logs);
         if count > 1 {
             fairlock::__internal::cork();
         }
 
-        let completions = batch
+        let completions = completed
             .into_iter()
             .filter_map(|(id, value)| Some((id as CallId, value?)));
         let announcement = has_logs.then(|| (LOG_ID, CallValue::new(|| ())));
-        let mut array = env.create_array(slot::COUNT * count as u32)?;
-        for (index, (id, value)) in (0..).zip(completions.chain(announcement)) {
-            let start = index * slot::COUNT;
-            let result_slot = match value {
-                CallValue::Failure(_) => slot::ERROR,
-                _ => slot::VALUE,
-            };
-            array.set(start + slot::ID, id)?;
-            array.set(start + result_slot, value.deliver(env, &self.inner)?)?;
+        let mut batch = Batch::new(env, count);
+        for (id, value) in completions.chain(announcement) {
+            value.deliver(id, &mut batch, &self.inner)?;
         }
-        Ok(array)
+        batch.into_array(push)
     }
 
     /// Writes the requests that were buffered since [`drain`](Self::drain).
