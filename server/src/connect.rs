@@ -246,24 +246,28 @@ impl LockOptions {
         };
 
         let acquire = self.configure(acquire, mode, renewal, release_after_disconnect);
-        let acquire = match self.wait() {
+        self.limit_wait(acquire).submit(done)
+    }
+
+    /// Applies `--wait` or `--no-wait`.
+    pub(crate) fn limit_wait(&self, acquire: Acquire) -> Acquire {
+        match self.wait() {
             // Use a deadline that has already passed. Unlike `try_acquire`, it yields an error that
             // names the holder.
             Wait::No => acquire.deadline(Instant::now()),
             Wait::For(time) => acquire.wait(time.duration()),
             Wait::Forever => acquire,
-        };
-        acquire.submit(done)
+        }
     }
 
     /// Applies all options except the value and the wait.
-    fn configure(
+    pub(crate) fn configure<T: Send + 'static>(
         &self,
-        acquire: Acquire,
+        acquire: Acquire<T>,
         mode: &ModeOptions,
         renewal: Renewal,
         release_after_disconnect: Option<Duration>,
-    ) -> Acquire {
+    ) -> Acquire<T> {
         let mut acquire = acquire.lease(self.lease).min_hold(self.min_hold);
         if let Some(limit) = mode.limit {
             acquire = acquire.limit(limit).weight(mode.weight.unwrap_or(1));

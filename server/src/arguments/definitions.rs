@@ -161,6 +161,7 @@ node.";
 const RUN_HELP: &str = "\
 COMMAND runs with FAIRLOCK_KEY and FAIRLOCK_TOKEN in its environment. \
 With --also, FAIRLOCK_TOKENS has the token of KEY, followed by the others in argument order. \
+With --slots, FAIRLOCK_SLOT has a number from 0, and FAIRLOCK_KEY is KEY:slot:NUMBER. \
 The job consists of COMMAND and its descendants, except those that call setsid. Once the job is \
 told to stop, it also includes those whose parent is still running, as under `su -c`. \
 Signals are forwarded to COMMAND, and a terminating one to the rest of the job once COMMAND has \
@@ -339,6 +340,15 @@ pub(crate) struct ModeOptions {
     pub(crate) is_campaign: bool,
 }
 
+impl ModeOptions {
+    pub(crate) fn exclusive(value: Option<String>) -> Self {
+        Self {
+            value,
+            ..Self::default()
+        }
+    }
+}
+
 #[derive(Args, Debug)]
 pub(crate) struct ElectArgs {
     #[command(flatten)]
@@ -376,6 +386,7 @@ impl From<ElectArgs> for RunArgs {
             on_lost: OnLost::Stop,
             lost_code: exit::LOST,
             also: Vec::new(),
+            slots: None,
             key: elect.key,
             command: elect.command,
         }
@@ -390,6 +401,9 @@ pub(crate) struct LeaderArgs {
     #[arg(long)]
     pub(crate) watch: bool,
 }
+
+/// A job may have to try every slot, so their number is limited. It suffices for Snowflake IDs.
+const MAX_SLOTS: i64 = 1024;
 
 #[derive(Args, Debug)]
 pub(crate) struct RunArgs {
@@ -425,9 +439,14 @@ pub(crate) struct RunArgs {
     // lacks its `--`.
     #[arg(long, value_name = "KEY", value_parser = key_parser())]
     also: Vec<KeyArg>,
+    /// Hold one of N slots, numbered in FAIRLOCK_SLOT [default: none]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=MAX_SLOTS))]
+    #[arg(allow_hyphen_values = true)]
+    #[arg(conflicts_with_all = ["shared", "exclusive", "limit", "weight", "also"])]
+    pub(crate) slots: Option<u32>,
     /// Lock key
     #[arg(value_parser = key_parser())]
-    key: KeyArg,
+    pub(crate) key: KeyArg,
     /// Command to run, with its arguments
     #[arg(last = true, required = true, value_names = ["COMMAND", "ARG"])]
     pub(crate) command: Vec<OsString>,

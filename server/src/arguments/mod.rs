@@ -72,10 +72,12 @@ fn shorten_help(subcommand: clap::Command) -> clap::Command {
         // Hide this option because of its long name, which would make clap move every description
         // to a line of its own.
         let is_wide = id.as_str() == "release_after_disconnect";
+        // This one only cancels an earlier `--no-keep-alive`.
+        let is_redundant = id.as_str() == "keep_alive";
         let is_uncommon = (is_serve || is_connection) && !COMMON_OPTIONS.contains(&id.as_str());
         let heading = (is_connection && !is_serve).then_some("Connection options");
         option
-            .hide_short_help(is_wide || is_uncommon)
+            .hide_short_help(is_wide || is_redundant || is_uncommon)
             .help_heading(heading)
     })
 }

@@ -8,6 +8,7 @@
 //! The client renews the lease in the background, but does not announce renewals. The supervisor
 //! therefore polls the lock's expiry, so that the watchdog's deadlines follow it.
 
+use super::slots::{Slot, SlotSearch};
 use super::state::{
     BootTime, Deadlines, Lost, Policy, Released, RunAction, RunEvent, StateMachine,
 };
@@ -18,9 +19,11 @@ use crate::arguments::{OnLost, Renewal, RunArgs};
 use crate::exit::{self, Failure, report};
 use crate::inbox::{Inbox, Received};
 use crate::sys::signal::{SIGINT, SIGTERM, was_caught, was_sent_to_group};
+use crate::values::KeyArg;
 use crate::{connect, stderr};
 use fairlock::__internal::ErrorExt;
-use fairlock::{CancelHandle, Client, Error, ErrorKind, Lock, LostReason};
+use fairlock::{Client, Error, ErrorKind, Lock, LostReason};
+use std::ffi::OsString;
 use std::time::Duration;
 
 /// How often in each lease the supervisor checks whether the lock has been renewed.
@@ -29,6 +32,7 @@ const POLLS_PER_LEASE: u32 = 24;
 /// A notification from a background thread.
 pub(super) enum SupervisorMessage {
     Acquired(Result<Lock, Error>),
+    SlotAcquired(Result<Slot, Error>),
     /// An enclosing `run` holds one of the keys, so the acquire would wait for its own caller.
     Deadlock(Failure),
     Lost(LostReason),
@@ -46,10 +50,13 @@ pub(super) struct Supervisor {
     inbox: Inbox<SupervisorMessage>,
     client: Client,
     /// Cancels the acquire. `None` once its result has arrived.
-    pending_acquire: Option<CancelHandle>,
+    pending_acquire: Option<Box<dyn Fn()>>,
     /// When to tell the user that `run` is still waiting.
     wait_notice_at: Option<BootTime>,
+    /// The lock that protects the job.
     lock: Option<Lock>,
+    /// With `--slots`, the slot whose key that lock holds.
+    slot: Option<Slot>,
     granted_at: Option<BootTime>,
     watchdog: Option<Watchdog>,
     loss_reported: bool,
@@ -76,6 +83,7 @@ impl Supervisor {
             pending_acquire: None,
             wait_notice_at: None,
             lock: None,
+            slot: None,
             granted_at: None,
             watchdog: None,
             loss_reported: false,
@@ -83,9 +91,9 @@ impl Supervisor {
         }
     }
 
-    /// Runs the event loop and returns the exit code.
-    pub(super) fn supervise(mut self) -> u8 {
-        self.acquire();
+    /// Runs the event loop and returns the exit code. `slot_keys` are those of `--slots`.
+    pub(super) fn supervise(mut self, slot_keys: Option<Vec<KeyArg>>) -> Result<u8, Failure> {
+        self.acquire(slot_keys)?;
 
         loop {
             let received = self.inbox.next(self.poll_timeout());
@@ -93,7 +101,7 @@ impl Supervisor {
             let held = self.held_event();
             for event in [event, held].into_iter().flatten() {
                 if let Some(code) = self.dispatch(event) {
-                    return self.finish(code);
+                    return Ok(self.finish(code));
                 }
             }
 
@@ -128,7 +136,7 @@ impl Supervisor {
     }
 
     /// Submits the acquire, and the checks for a deadlock with an enclosing `run`.
-    fn acquire(&mut self) {
+    fn acquire(&mut self, slot_keys: Option<Vec<KeyArg>>) -> Result<(), Failure> {
         let RunArgs { acquire, mode, .. } = &self.arguments;
         for key in self.arguments.keys() {
             let found = self.inbox.sender();
@@ -137,19 +145,42 @@ impl Supervisor {
             });
         }
 
+        let cancel = match slot_keys {
+            Some(slot_keys) => self.search_slot(slot_keys)?,
+            None => self.request_lock(),
+        };
+        self.pending_acquire = Some(cancel);
+
+        let delay = acquire.wait_notice_delay(mode);
+        self.wait_notice_at = delay.map(|time| now().plus(time));
+        Ok(())
+    }
+
+    /// Submits the acquire, and returns a function that cancels it.
+    fn request_lock(&self) -> Box<dyn Fn()> {
         let done = self.inbox.sender();
-        let pending = acquire.submit(
+        let pending = self.arguments.acquire.submit(
             &self.client,
             &self.arguments.keys(),
-            mode,
+            &self.arguments.mode,
             self.arguments.renewal(),
             self.arguments.disconnect.release_after_disconnect,
             move |result| done.send(SupervisorMessage::Acquired(result)),
         );
-        self.pending_acquire = Some(pending);
+        Box::new(move || pending.cancel())
+    }
 
-        let delay = acquire.wait_notice_delay(mode);
-        self.wait_notice_at = delay.map(|time| now().plus(time));
+    /// Starts the search for a slot, and returns a function that cancels it.
+    fn search_slot(&self, slot_keys: Vec<KeyArg>) -> Result<Box<dyn Fn()>, Failure> {
+        let done = self.inbox.sender();
+        let search = SlotSearch::new(&self.client, &self.arguments, slot_keys);
+        match search.start(move |result| done.send(SupervisorMessage::SlotAcquired(result))) {
+            Ok(cancel) => Ok(Box::new(cancel)),
+            Err(error) => Err(Failure::new(
+                exit::FAILED,
+                format_args!("cannot start a thread: {error}"),
+            )),
+        }
     }
 
     fn report_wait_if_due(&mut self) {
@@ -192,6 +223,10 @@ impl Supervisor {
     fn message_event(&mut self, message: SupervisorMessage) -> Option<RunEvent> {
         match message {
             SupervisorMessage::Acquired(result) => Some(self.acquired(result)),
+            SupervisorMessage::SlotAcquired(result) => {
+                let result = result.map(|slot| self.slot.insert(slot).lock.share());
+                Some(self.acquired(result))
+            }
             // The acquire has already ended, so this finding is outdated: the enclosing `run` may
             // have released the key after the check.
             SupervisorMessage::Deadlock(_) if self.pending_acquire.is_none() => None,
@@ -247,11 +282,13 @@ impl Supervisor {
         match result {
             Ok(lock) => {
                 let expiry = now().plus(lock.remaining());
-                let lost = self.inbox.sender();
-                lock.on_lost(move |reason| lost.send(SupervisorMessage::Lost(reason)));
-
                 self.lock = Some(lock);
                 self.granted_at = Some(now());
+
+                for grant in self.grants() {
+                    let lost = self.inbox.sender();
+                    grant.on_lost(move |reason| lost.send(SupervisorMessage::Lost(reason)));
+                }
                 RunEvent::Granted { expiry }
             }
             Err(error) => {
@@ -265,6 +302,12 @@ impl Supervisor {
                 RunEvent::NotAcquired { code: failure.code }
             }
         }
+    }
+
+    /// Returns the lock and, with `--slots`, the permit. The loss of either one stops the job.
+    fn grants(&self) -> impl Iterator<Item = &Lock> {
+        let permit = self.slot.as_ref().map(|slot| &slot.permit);
+        self.lock.iter().chain(permit)
     }
 
     /// Reports a loss that the client has detected, and returns its event.
@@ -293,7 +336,9 @@ impl Supervisor {
 
     /// Describes the eviction, if the lock is known to be lost by one.
     fn eviction(&self) -> Option<&'static str> {
-        self.lock.as_ref()?.check().err()?.eviction()
+        self.grants()
+            .find_map(|grant| grant.check().err())?
+            .eviction()
     }
 
     /// Reports a loss by expiry, and names the option that ended the renewals, if one did.
@@ -323,14 +368,17 @@ impl Supervisor {
     fn perform(&mut self, action: RunAction) -> Option<RunEvent> {
         match action {
             RunAction::Cancel => {
-                if let Some(pending) = &self.pending_acquire {
-                    pending.cancel();
+                if let Some(cancel) = &self.pending_acquire {
+                    cancel();
                 }
             }
             RunAction::Discard => {
                 // This completes the cancellation. The state machine has already chosen the exit
                 // code, and ignores the one in this event.
                 self.lock.take()?.discard();
+                if let Some(slot) = self.slot.take() {
+                    slot.permit.discard();
+                }
                 return Some(RunEvent::NotAcquired { code: exit::FAILED });
             }
             RunAction::Start(deadlines) => return self.start(deadlines),
@@ -354,24 +402,13 @@ impl Supervisor {
 
     /// Starts the job through the watchdog. Returns an event if it cannot start.
     fn start(&mut self, deadlines: Deadlines) -> Option<RunEvent> {
-        let lock = self.lock.as_ref()?;
-        if let Some(reason) = lock.lost_reason() {
+        let lost_reason = self.grants().find_map(Lock::lost_reason);
+        if let Some(reason) = lost_reason {
             return Some(self.lost_before_start(reason));
         }
 
         let RunArgs { command, close, .. } = &self.arguments;
-        let keys = self.arguments.keys();
-        let tokens: Vec<_> = keys
-            .iter()
-            .filter_map(|key| Some(lock.token_for(key.bytes())?.to_string()))
-            .collect();
-        let environment = [
-            ("FAIRLOCK_KEY", keys[0].os_str().into()),
-            ("FAIRLOCK_TOKEN", tokens[0].as_str().into()),
-            ("FAIRLOCK_TOKENS", tokens.join(" ").into()),
-            ("FAIRLOCK_OUTER_TOKENS", connect::enclosing_tokens().into()),
-        ];
-
+        let environment = self.environment();
         let options = WatchOptions {
             deadlines,
             close: *close,
@@ -399,6 +436,30 @@ impl Supervisor {
         None
     }
 
+    /// Returns the variables that describe the grants to the job.
+    fn environment(&self) -> Vec<(&'static str, OsString)> {
+        // A slot's key comes first, because only its token can fence.
+        let slot_key = self.slot.as_ref().map(|slot| slot.key.clone());
+        let keys: Vec<_> = slot_key.into_iter().chain(self.arguments.keys()).collect();
+
+        let token_for = |key: &KeyArg| self.grants().find_map(|grant| grant.token_for(key.bytes()));
+        let tokens: Vec<_> = keys
+            .iter()
+            .filter_map(|key| Some(token_for(key)?.to_string()))
+            .collect();
+
+        let mut environment = vec![
+            ("FAIRLOCK_KEY", keys[0].os_str().into()),
+            ("FAIRLOCK_TOKEN", tokens[0].as_str().into()),
+            ("FAIRLOCK_TOKENS", tokens.join(" ").into()),
+            ("FAIRLOCK_OUTER_TOKENS", connect::enclosing_tokens().into()),
+        ];
+        if let Some(slot) = &self.slot {
+            environment.push(("FAIRLOCK_SLOT", slot.number.to_string().into()));
+        }
+        environment
+    }
+
     /// Submits the release. Its result arrives as [`SupervisorMessage::Released`].
     fn release(&mut self) {
         let done = self.inbox.sender();
@@ -408,6 +469,12 @@ impl Supervisor {
                     .submit(move |result| done.send(SupervisorMessage::Released(result)));
             }
             None => done.send(SupervisorMessage::Released(Ok(false))),
+        }
+
+        // The permit follows, so that its next holder finds the slot free. The exit waits for this
+        // release, whose result does not matter to a job that has ended.
+        if let Some(slot) = &self.slot {
+            slot.permit.release().submit(drop);
         }
     }
 

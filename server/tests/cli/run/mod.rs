@@ -4,6 +4,7 @@ mod basics;
 mod job;
 mod nested;
 mod signals;
+mod slots;
 
 use fairlock_test_support::pid;
 use rustix::process::Pid;
