@@ -104,6 +104,15 @@ impl Engine {
         }
     }
 
+    /// Ends the pause of grants at `end`, unless it ends sooner anyway.
+    pub(crate) fn shorten_pause(&mut self, now: Time, end: Time) {
+        // The timeout then resumes the grants, as at the end of any pause.
+        let remaining = end.since(now).max(Millis(1));
+        if self.is_running() && Some(remaining) < self.table.grant_pause_remaining(now) {
+            self.commit(now, Record::GrantsPaused { remaining });
+        }
+    }
+
     /// Ends the pause of grants, and visits all slots again to serve the queues.
     pub(super) fn resume_grants(&mut self, now: Time) {
         tracing::info!("grants resumed");

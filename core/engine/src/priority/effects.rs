@@ -3,9 +3,10 @@
 use super::election::{Effect, ElectionEvent, PromotionReason};
 use super::frame::Frame;
 use super::link::Link;
-use super::message::ElectionMessage;
+use super::message::{ElectionMessage, Heartbeat};
+use super::skipped::SkippedPeers;
 use super::{Priority, ServingMode, replica_status, trace};
-use crate::cluster::{ClusterContext, ClusterOutput, NodeId, RESTART_GRACE};
+use crate::cluster::{ClusterContext, ClusterOutput, NodeId, NodeSet, RESTART_GRACE};
 use crate::locks::{Leases, Term, TermError, term_of};
 use crate::log_rate_limited;
 use crate::time::Time;
@@ -138,6 +139,7 @@ impl Priority {
                 }
             }
             Effect::PauseGrants(end) => self.lost_grants_end = self.lost_grants_end.max(end),
+            Effect::SkipPeer { peer, until } => self.skipped_waits.push((peer, until)),
             Effect::Promote { term, reason } => self.promote(cx, term, reason),
             Effect::AdvanceTerm(term) => self.advance_term(cx, term),
             Effect::Follow(active) => self.replica.follow(now, active),
@@ -189,12 +191,50 @@ impl Priority {
         let now = cx.now.time;
         let result = cx.engine.promote(now, self.token_term(term), leases, grace);
         log_term_error(now, result);
-        let pause_end = std::mem::replace(&mut self.lost_grants_end, Time::IMMEDIATELY);
-        cx.engine.pause_grants(now, pause_end);
+        self.pause_grants(cx);
         self.seal(cx);
 
         self.replica.promote();
         self.promoted_at = Some(now);
+    }
+
+    /// Pauses the grants of a node that has just been promoted, if it may lack some. The log must
+    /// not have the promotion's entry yet.
+    fn pause_grants(&mut self, cx: &mut ClusterContext<'_>) {
+        let lost_grants_end = std::mem::replace(&mut self.lost_grants_end, Time::IMMEDIATELY);
+        let inherited_end = cx.engine.table().grant_pause_end();
+        let min_end = inherited_end.map_or(lost_grants_end, |end| end.max(lost_grants_end));
+
+        let mut end = lost_grants_end;
+        let mut peers = NodeSet::default();
+        for (peer, until) in self.skipped_waits.drain(..) {
+            peers.insert(peer);
+            end = end.max(until);
+        }
+
+        self.skipped = (end > min_end).then(|| SkippedPeers::new(peers, cx.log.last(), min_end));
+        cx.engine.pause_grants(cx.now.time, end);
+    }
+
+    /// Shortens the pause of grants once the peers that caused it have returned (Clustering 3).
+    pub(super) fn review_pause(
+        &mut self,
+        cx: &mut ClusterContext<'_>,
+        peer: NodeId,
+        heartbeat: &Heartbeat,
+    ) {
+        let now = cx.now.time;
+        self.skipped
+            .take_if(|skipped| !skipped.record_heartbeat(now, peer, heartbeat));
+
+        // A frozen node must not change its table. A later heartbeat repeats this check.
+        if let Some(end) = self.skipped.as_ref().and_then(SkippedPeers::pause_end)
+            && self.mode() == ServingMode::Serve
+        {
+            self.skipped = None;
+            cx.engine.shorten_pause(now, end);
+            self.seal(cx);
+        }
     }
 
     /// Makes the engine issue tokens in the higher `term`, which the election has persisted.
@@ -243,6 +283,7 @@ impl Priority {
         cx.engine.demote();
 
         self.promoted_at = None;
+        self.skipped = None;
         self.freezing = false;
         self.standbys.clear();
         self.merges.clear();

@@ -6,6 +6,7 @@ use super::admission::Admission;
 use super::election::{ElectionEvent, LinkEvent};
 use super::frame::{Frame, MAX_CONTROL_FRAME, MAX_DATA_FRAME};
 use super::link::{Incoming, Link};
+use super::message::ElectionMessage;
 use super::progress::StandbyProgress;
 use super::replica::Applied;
 use crate::cluster::handshake::{HandshakeError, PeerHandshake, Responder};
@@ -127,6 +128,10 @@ impl Priority {
                 // arrived before the message.
                 self.run_election(cx);
                 self.dispatch(cx, ElectionEvent::Received(peer, message));
+
+                if let ElectionMessage::Heartbeat(heartbeat) = message {
+                    self.review_pause(cx, peer, &heartbeat);
+                }
             }
             // A standby repeats its sync request until the answer arrives. Ignore the repetitions,
             // because starting replication again would send entries twice.

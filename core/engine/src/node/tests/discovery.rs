@@ -1,11 +1,13 @@
 //! How long a restarted node waits for its absent peer once a client has returned (Clustering 3).
 
 use super::harness::{
-    DEFAULT_DISCOVERY_TIMEOUT, FAILURE_TIMEOUT, Harness, Pair, STARTUP, token_in,
+    DEFAULT_DISCOVERY_TIMEOUT, FAILURE_TIMEOUT, Harness, Pair, STARTUP, asynchronous, token_in,
 };
 use crate::cluster::{Membership, RESTART_GRACE};
 use crate::journal::{self, Durability, JournalConfig, MemoryDisk};
+use crate::locks::MAX_SHORT_LEASE;
 use crate::{Config, Node};
+use fairlock_protocol::Millis;
 
 const SECOND: u64 = 1000;
 
@@ -87,6 +89,81 @@ fn wait_that_ends_early_becomes_a_pause_of_grants() {
     assert!(reply.contains("grants are paused"), "{reply}");
     server.advance(2);
     grant(server, "A other 30 -");
+}
+
+/// What the second node of a pair has done while the first one was down.
+#[derive(Clone, Copy, PartialEq)]
+enum AbsentPeer {
+    Stopped,
+    LostPower,
+    Granted,
+}
+
+/// Restarts a pair whose second node is late. Returns it just after that node has returned.
+fn restart_with_late_peer(absent_peer: AbsentPeer) -> Pair {
+    let configure = |config: &mut Config| {
+        asynchronous(config);
+        config.cluster.timing.discovery_timeout = Millis(4 * DEFAULT_DISCOVERY_TIMEOUT);
+    };
+    let mut pair = Pair::new(configure);
+    pair.run(STARTUP);
+    let token = grant(&mut pair.nodes[0], "A held 30 -");
+    pair.run(FAILURE_TIMEOUT);
+
+    let first_disk = pair.nodes[0].disk.clone();
+    if absent_peer == AbsentPeer::Granted {
+        pair.isolate(0);
+        pair.run(2 * FAILURE_TIMEOUT);
+        grant(&mut pair.nodes[1], "A other 30 -");
+    }
+    let second_disk = pair.nodes[1].disk.clone();
+
+    let restart = |own, disk, may_lack_grants| {
+        let mut config = Config::default();
+        config.cluster.membership = Membership::new(["a:1", "b:1"], own).expect("membership");
+        config.cluster.may_lack_grants = may_lack_grants;
+        configure(&mut config);
+        let seed = own.as_bytes()[0];
+        Harness::recover(config, Durability::Write, seed, disk)
+    };
+
+    // A returning client ends the first node's wait.
+    let mut first = restart("a:1", first_disk, false);
+    request(&mut first, &format!("H 1 seen={token}"));
+    first.advance((EARLY + 1) * SECOND);
+    assert!(is_paused(&mut first));
+
+    let second = restart("b:1", second_disk, absent_peer == AbsentPeer::LostPower);
+    let mut pair = Pair::new(configure);
+    pair.nodes = [first, second];
+    pair.run(3 * FAILURE_TIMEOUT);
+    pair
+}
+
+fn is_paused(server: &mut Harness) -> bool {
+    request(server, "A free 30 -").contains("grants are paused")
+}
+
+#[test]
+fn pause_ends_when_the_absent_peer_returns() {
+    let mut pair = restart_with_late_peer(AbsentPeer::Stopped);
+    grant(&mut pair.nodes[0], "A free 30 -");
+}
+
+#[test]
+fn pause_outlasts_the_lost_grants_of_a_returning_peer() {
+    let mut pair = restart_with_late_peer(AbsentPeer::LostPower);
+    pair.run(MAX_SHORT_LEASE.0 - 4 * FAILURE_TIMEOUT);
+    assert!(is_paused(&mut pair.nodes[0]));
+
+    pair.run(4 * FAILURE_TIMEOUT);
+    grant(&mut pair.nodes[0], "A free 30 -");
+}
+
+#[test]
+fn pause_continues_if_the_absent_peer_has_a_newer_log() {
+    let mut pair = restart_with_late_peer(AbsentPeer::Granted);
+    assert!(is_paused(&mut pair.nodes[0]));
 }
 
 #[test]

@@ -124,6 +124,13 @@ pub enum Effect {
     },
     /// Make the promotion that follows pause grants until this time (Durability 9).
     PauseGrants(Time),
+    /// Like [`Self::PauseGrants`], but only until an absent peer has returned (Clustering 3).
+    SkipPeer {
+        /// The peer for which this node has stopped waiting.
+        peer: NodeId,
+        /// When the wait would have ended.
+        until: Time,
+    },
     /// Become the active node, and append an entry in the new term.
     Promote {
         /// The term for new tokens. It is already persisted.
