@@ -102,9 +102,10 @@ impl From<Error> for Failure {
 
 impl From<ServerError> for Failure {
     /// Configuration errors have their own code so that service managers do not restart on them.
+    /// An unreadable file does not count, because it may yet appear, as when a volume is mounted.
     fn from(error: ServerError) -> Failure {
         let code = match error {
-            ServerError::Setting(_) => USAGE,
+            ServerError::Setting(_) | ServerError::UsersFile { line: Some(_), .. } => USAGE,
             _ => FAILED,
         };
         Failure::new(code, error)

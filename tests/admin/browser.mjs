@@ -16,6 +16,8 @@ export const TIMEOUT = 30_000
 
 export const FREE_PORTS = ['--listen', '127.0.0.1:0', '--admin', '127.0.0.1:0']
 export const PHONE = { width: 375, height: 800 }
+// The least width at which the tables keep their columns.
+export const TABLET = { width: 800, height: 900 }
 export const SCREEN = { width: 1180, height: 900 }
 
 // The browser that most tests share, and all browsers with their profile directories.
@@ -84,6 +86,7 @@ export const temporaryDirectory = () => mkdtempSync(path.join(temporaryRoot, 'te
 
 // Starts the first `started` nodes of a cluster of three, which are killed after the test. The
 // nodes have separate hosts with the same two ports, so that their pages can link to each other.
+// `options` can be a function of the node's index.
 export async function startCluster(t, mode, { started = 3, options = [] } = {}) {
   const [port, adminPort] = await freePorts(2)
   const hosts = ['127.0.0.1', '127.0.0.2', '127.0.0.3']
@@ -91,10 +94,11 @@ export async function startCluster(t, mode, { started = 3, options = [] } = {}) 
 
   const nodes = []
   t.after(() => Promise.all(nodes.map((node) => node.kill())))
-  for (const host of hosts.slice(0, started)) {
+  for (const [index, host] of hosts.slice(0, started).entries()) {
     const cluster = ['--cluster-mode', mode, '--peers', peers, '--data-dir', temporaryDirectory()]
     const own = ['--node', `${host}:${port}`, '--admin', `${host}:${adminPort}`]
-    nodes.push(await Server.start([...cluster, ...own, ...options]))
+    const extra = typeof options === 'function' ? options(index) : options
+    nodes.push(await Server.start([...cluster, ...own, ...extra]))
   }
   return nodes
 }
@@ -128,16 +132,24 @@ export const waitForText = (page, id, expected) =>
     [id, expected],
   )
 
+// Waits for a banner, and checks that the header has its colour instead of green.
+export async function expectBanner(page, level, hasText) {
+  await page.locator(`.banner.${level}`, { hasText }).waitFor()
+  await page.locator(`#live.${level}`).waitFor()
+  await page.locator(`#role.${level}`).waitFor()
+}
+
 export async function search(page, query) {
   await page.fill('#prefix', query)
   await page.keyboard.press('Enter')
 }
 
-// Checks the layout at desktop and phone width, in both colour schemes, and saves a screenshot of
-// each combination.
+// Checks the layout at three widths, in both colour schemes, and saves a screenshot of each
+// combination.
 export async function checkLayouts(page, name) {
   for (const [device, size] of [
     ['phone', PHONE],
+    ['tablet', TABLET],
     ['screen', SCREEN],
   ]) {
     for (const colorScheme of ['dark', 'light']) {

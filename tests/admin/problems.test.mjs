@@ -1,12 +1,14 @@
 // Browser tests of what the admin page reports about a node's health.
 import assert from 'node:assert/strict'
-import { execFileSync } from 'node:child_process'
-import { writeFileSync } from 'node:fs'
+import { execFileSync, spawnSync } from 'node:child_process'
+import { rmSync, writeFileSync } from 'node:fs'
 import path from 'node:path'
 import { test } from 'node:test'
 import {
   TIMEOUT,
+  FREE_PORTS,
   checkLayouts,
+  expectBanner,
   open,
   startCluster,
   startSingleNode,
@@ -16,18 +18,11 @@ import {
   tokenOf,
   waitForText,
 } from './browser.mjs'
-import { Client, LEASE } from './support.mjs'
+import { Client, LEASE, Server } from './support.mjs'
 
 const MODES = ['priority', 'raft']
 // The protocol's limit on a lock's value.
 const MAX_VALUE_BYTES = 512
-
-// Waits for a banner, and checks that the header has its colour instead of green.
-async function expectBanner(page, level, hasText) {
-  await page.locator(`.banner.${level}`, { hasText }).waitFor()
-  await page.locator(`#live.${level}`).waitFor()
-  await page.locator(`#role.${level}`).waitFor()
-}
 
 async function expectHealthy(page) {
   await page.locator('#live.on').waitFor()
@@ -159,7 +154,16 @@ test("a user's reached max_memory has a banner", { timeout: TIMEOUT }, async (t)
   await fillMemory(await Client.connect(server.address, 'invoices', 'billing:pw'))
   const { page } = await open(server)
   await expectBanner(page, 'warning', "user_max_memory refused a user's requests")
+  await expectBanner(page, 'warning', 'user billing has reached its limit')
+  await waitForText(page, 'users', 'of 64 KiB')
   await waitForText(page, 'incidents', 'user billing')
+
+  // Any client can read the status, so that names no user.
+  server.secret = 'billing:pw'
+  const status = await server.command('status')
+  assert.equal(status.code, 0)
+  assert.match(status.stderr, /has a warning: `user_max_memory` refused/)
+  assert.doesNotMatch(status.stderr, /billing/)
 })
 
 // A server refuses to start with an expired certificate, so this must outlast a slow start.
@@ -182,13 +186,14 @@ commonName = supplied
 subjectAltName = IP:127.0.0.1
 `
 
-test('an expired certificate has a banner', { timeout: TIMEOUT }, async (t) => {
+// Starts a server whose certificate expires after `lifetime` milliseconds.
+async function startWithCertificate(t, lifetime) {
   const cwd = temporaryDirectory()
   writeFileSync(path.join(cwd, 'configuration'), OPENSSL_CONFIGURATION)
   writeFileSync(path.join(cwd, 'index'), '')
 
   // The format is YYYYMMDDHHMMSSZ.
-  const expiry = new Date(Date.now() + CERTIFICATE_LIFETIME_MS)
+  const expiry = new Date(Date.now() + lifetime)
   const end = expiry.toISOString().replace(/[-:T]|\.\d+/g, '')
   for (const command of [
     'req -nodes -subj /CN=node -newkey ec -pkeyopt ec_paramgen_curve:P-256 -keyout key -out request',
@@ -197,26 +202,67 @@ test('an expired certificate has a banner', { timeout: TIMEOUT }, async (t) => {
     execFileSync('openssl', command.split(' '), { cwd, stdio: 'pipe' })
   }
   const tls = ['--tls-cert', path.join(cwd, 'certificate'), '--tls-key', path.join(cwd, 'key')]
-  const server = await startSingleNode(t, tls)
+  return { server: await startSingleNode(t, tls), certificate: path.join(cwd, 'certificate') }
+}
 
+test('an expired certificate has a banner', { timeout: TIMEOUT }, async (t) => {
+  const { server } = await startWithCertificate(t, CERTIFICATE_LIFETIME_MS)
   const { page } = await open(server)
   await expectBanner(page, 'critical', 'Expired certificate')
 })
 
-test('a pause of grants and an unknown problem have banners', { timeout: TIMEOUT }, async (t) => {
+test(
+  'an expiring certificate has a banner, and fails no status',
+  { timeout: TIMEOUT },
+  async (t) => {
+    const { server, certificate } = await startWithCertificate(t, 47 * 3_600_000)
+    const { page } = await open(server)
+    await expectBanner(page, 'warning', 'a certificate in tls_cert expires within 47h')
+
+    const status = await server.command('status', '--ca-file', certificate)
+    assert.equal(status.code, 0, status.stderr)
+    assert.match(status.stderr, /has a warning: a certificate in `tls_cert` expires within 47h/)
+  },
+)
+
+test('a full disk has a banner until it has room again', { timeout: TIMEOUT }, async (t) => {
+  // The server gets a small file system of its own, in a private mount namespace.
+  const disk = temporaryDirectory()
+  const script = 'mount -t tmpfs -o size=4m tmpfs "$0" && exec "$@"'
+  const wrapper = ['unshare', '--map-root-user', '--mount', 'sh', '-c', script, disk]
+  if (spawnSync(wrapper[0], [...wrapper.slice(1), 'true']).status !== 0) {
+    return t.skip('needs a mount namespace')
+  }
+
+  const server = await Server.start([...FREE_PORTS, '--data-dir', disk], {}, wrapper)
+  t.after(() => server.kill())
+  const { page } = await open(server)
+  await expectHealthy(page)
+
+  const filler = `/proc/${server.process.pid}/root${disk}/filler`
+  assert.throws(() => writeFileSync(filler, Buffer.alloc(4 << 20)), { code: 'ENOSPC' })
+
+  // The journal first uses up the space that it already has.
+  const client = await Client.connect(server.address, 'billing')
+  const value = 'x'.repeat(MAX_VALUE_BYTES)
+  for (let key = 0; !(await client.request('S')).includes('problem='); key++) {
+    await client.request(`A key:${key} 1 - value=${value}`)
+  }
+  await expectBanner(page, 'warning', 'Journal failure')
+
+  rmSync(filler)
+  await expectHealthy(page)
+})
+
+test('an unknown problem has a banner', { timeout: TIMEOUT }, async (t) => {
   const server = await startSingleNode(t)
   const { page } = await open(server)
 
-  // Fakes the status, because a real pause needs a reboot.
   const response = await page.request.get(`${server.page}status.json`)
-  const problems = [
-    { kind: 'grants_paused', refuses_clients: false, message: 'grants are paused for 30s more' },
-    { kind: 'new', refuses_clients: false, message: '<b>something</b> is wrong' },
-  ]
-  const json = { ...(await response.json()), grants_paused_for: 30, problems }
+  const problems = [{ kind: 'new', refuses_clients: false, message: '<b>something</b> is wrong' }]
+  const json = { ...(await response.json()), problems }
   await page.route('**/status.json', (route) => route.fulfill({ json }))
 
-  await expectBanner(page, 'warning', 'Grants are paused until')
   await expectBanner(page, 'warning', 'Problem: <b>something</b> is wrong.')
 })
 
@@ -227,6 +273,8 @@ test('a new Raft node says to start its peers', { timeout: TIMEOUT }, async (t) 
   await expectBanner(page, 'critical', 'waiting for all peers to start')
   await waitForText(page, 'banners', 'start all peers to form a new cluster')
   assert.doesNotMatch(await text(page, 'banners'), /recover|0 voters/)
+  await waitForText(page, 'cluster-hint', 'start all peers')
+  assert.doesNotMatch(await text(page, 'cluster-hint'), /`/)
   await page.screenshot({ path: path.join(process.env.FAIRLOCK_SCREENSHOTS, 'admin-new-raft.png') })
 })
 

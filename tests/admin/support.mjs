@@ -8,11 +8,23 @@ import { text } from 'node:stream/consumers'
 export const LEASE = 600
 
 export class Server {
-  // Starts `fairlock serve`, without a data directory unless the options name one.
-  static async start(options, environment = {}) {
+  // The secret with which `command` logs in, if any.
+  secret = undefined
+
+  // Starts `fairlock serve`, without a data directory unless the options name one. A `wrapper`
+  // is a command that executes its further arguments.
+  static async start(options, environment = {}, wrapper = []) {
     const storage = options.includes('--data-dir') ? [] : ['--ephemeral']
     const server = new Server()
-    server.process = spawn(process.env.FAIRLOCK_BIN, ['serve', ...storage, ...options], {
+    server.options = options
+    const [program, ...argv] = [
+      ...wrapper,
+      process.env.FAIRLOCK_BIN,
+      'serve',
+      ...storage,
+      ...options,
+    ]
+    server.process = spawn(program, argv, {
       env: { ...process.env, ...environment },
       stdio: ['ignore', 'pipe', 'pipe'],
     })
@@ -37,9 +49,9 @@ export class Server {
 
   // Runs a `fairlock` command against this server, and returns its exit code and output.
   command(...words) {
-    const argv = [...words, '--servers', this.address]
+    const env = { ...process.env, FAIRLOCK_SERVERS: this.address, FAIRLOCK_SECRET: this.secret }
     return new Promise((resolve) => {
-      execFile(process.env.FAIRLOCK_BIN, argv, (error, stdout, stderr) => {
+      execFile(process.env.FAIRLOCK_BIN, words, { env }, (error, stdout, stderr) => {
         resolve({ code: error?.code ?? 0, stdout, stderr })
       })
     })

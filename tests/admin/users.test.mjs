@@ -10,9 +10,10 @@ import {
   startSingleNode,
   temporaryDirectory,
   text,
+  tokenOf,
   waitForText,
 } from './browser.mjs'
-import { Client } from './support.mjs'
+import { Client, LEASE } from './support.mjs'
 
 // Starts a server on which each user has the passwords `new-NAME` and `old-NAME`.
 function startWithUsers(t, names) {
@@ -22,7 +23,7 @@ function startWithUsers(t, names) {
   writeFileSync(file, names.map(entry).join(''))
 
   // With `--insecure`, the page needs no admin secret.
-  return startSingleNode(t, ['--users-file', file, '--insecure'])
+  return startSingleNode(t, ['--users-file', file, '--insecure', '--max-memory=8MiB'])
 }
 
 const cellsOf = (page, name) =>
@@ -45,28 +46,93 @@ test('the table shows each user, and links to its oldest lock', { timeout: TIMEO
   const [name, oldest, ...figures] = await cellsOf(page, 'billing')
   assert.equal(name, 'billing')
   assert.match(oldest, /^order:1held for \d/)
-  assert.deepEqual(figures, ['1', '0', '1.3 KiB', '0', '0', '1 / 0'])
-  const waiting = [markup, '–', '0', '1', '1.3 KiB', '0', '1', '0 / 1']
+  assert.deepEqual(figures, ['1', '0', '1.3 KiBof 4 MiB', '0', '0', '0', '1 / 0'])
+  const waiting = [markup, '–', '0', '1', '1.3 KiBof 4 MiB', '0', '0', '1', '0 / 1']
   assert.deepEqual(await cellsOf(page, markup), waiting)
   await checkLayouts(page, 'users')
 
-  await page.locator('#users a').click()
+  await page.locator('#users').getByRole('link', { name: 'order:1' }).click()
   await waitForText(page, 'holders', 'user billing')
   assert.deepEqual(problems, [])
 })
 
-test('of many users, those with the oldest locks are shown', { timeout: TIMEOUT }, async (t) => {
-  const names = Array.from({ length: 150 }, (_, index) => `team-${index}`)
-  const server = await startWithUsers(t, names)
+test("a user's name leads to its locks", { timeout: TIMEOUT }, async (t) => {
+  const server = await startWithUsers(t, ['b&ill#ing', 'shop'])
+  const billing = await Client.connect(server.address, 'a', 'b&ill#ing:new-b&ill#ing')
+  const shop = await Client.connect(server.address, 'b', 'shop:new-shop')
 
-  // This is the last name in the server's order.
-  const client = await Client.connect(server.address, 'a', 'team-99:new-team-99')
-  await client.acquire('stuck')
+  // The keys share a prefix. On the shared one, billing is not the oldest holder.
+  const keys = (name, length) => Array.from({ length }, (_, index) => `invoice:${name}${index}`)
+  await shop.acquireAll(keys('s', 450))
+  await billing.acquireAll(keys('b', 47))
+  for (const client of [shop, billing]) await client.request(`A ledger ${LEASE} - shared=1`)
+
+  const { page, problems } = await open(server)
+  await page.getByRole('link', { name: 'b&ill#ing' }).click()
+  await waitForText(page, 'found', '48 locks')
+  assert.equal(await text(page, 'results-title'), 'Keys held by b&ill#ing')
+  assert.match(await text(page, 'locks'), /ledger/)
+  assert.doesNotMatch(await text(page, 'locks'), /shop/)
+
+  // The other user's locks take three pages.
+  await page.goto(`${server.page}#user=shop`)
+  for (const count of [200, 400]) {
+    await waitForText(page, 'found', `A sample of ${count} locks`)
+    await page.locator('#more').click()
+  }
+  await waitForText(page, 'found', 'All 451 locks')
+  assert.doesNotMatch(await text(page, 'locks'), /b&ill#ing/)
+
+  // The JSON combines the filter with a prefix.
+  const response = await page.request.get(`${server.page}locks.json?user=shop&prefix=led`)
+  const { locks } = await response.json()
+  assert.deepEqual(
+    locks.map(({ key, user }) => [key, user]),
+    [['ledger', 'shop']],
+  )
+  assert.deepEqual(problems, [])
+})
+
+test('evictions are counted apart from expirations', { timeout: TIMEOUT }, async (t) => {
+  const server = await startWithUsers(t, ['billing'])
+  const client = await Client.connect(server.address, 'a', 'billing:new-billing')
+
+  // Both leases run out, but one lock is evicted first. Its lease leaves time for that.
+  await client.acquire('crashed', 0.01)
+  const grant = await client.request('A stuck 3 -')
+  assert.match(await client.request(`R stuck ${tokenOf(grant)} evict=1`), /^R stuck ok/)
 
   const { page } = await open(server)
+  await waitForText(page, 'oldest', 'No locks held.')
+  await waitForText(page, 'tiles', '1 total · 1 eviction')
+  await waitForText(page, 'users', 'billing')
+  const [expired, evicted] = (await cellsOf(page, 'billing')).slice(5)
+  assert.deepEqual([expired, evicted], ['1', '1'])
+})
+
+test('of many users, those with locks or waiters are shown', { timeout: TIMEOUT }, async (t) => {
+  const names = Array.from({ length: 150 }, (_, index) => `team-${index}`)
+  const server = await startWithUsers(t, names)
+  const connect = (name) => Client.connect(server.address, 'a', `${name}:new-${name}`)
+
+  // More users hold locks than the table shows. The last two in the server's order have the oldest
+  // lock and the only waiter.
+  await (await connect('team-99')).acquire('stuck')
+  const { page } = await open(server)
   await waitForText(page, 'users', 'stuck')
-  assert.equal(await page.locator('#users tr').count(), 100)
-  assert.match(await text(page, 'users-hint'), /^the 100 with the oldest locks of 151/)
+  for (const name of names.slice(0, 20)) await (await connect(name)).acquire(name)
+  const waiter = await connect('team-98')
+  waiter.enqueue('stuck')
+
+  await waitForText(page, 'users', 'team-98')
+  assert.match(await text(page, 'users'), /team-99/)
+  assert.equal(await page.locator('#users tr').count(), 15)
+  assert.match(await text(page, 'users-hint'), /^15 of 150,/)
+
+  // The clients without a user have done nothing, so they have no row.
+  await page.getByRole('button', { name: 'Show all' }).click()
+  assert.equal(await page.locator('#users tr').count(), 150)
+  assert.doesNotMatch(await text(page, 'users'), /No user/)
 })
 
 test('a server without users has no table of them', { timeout: TIMEOUT }, async (t) => {

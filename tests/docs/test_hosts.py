@@ -376,8 +376,15 @@ def test_invalid_file_stops_an_upgrade_and_fails_a_reload(site):
 
     # Root can read the file, but the service cannot.
     site.run("ssh root@lock-c chgrp root /etc/fairlock/users.toml")
+
+    # Once the node has noticed that, `fairlock status` stops the upgrade in its first step.
+    probe = "fairlock status 2>&1 || true"
+    wait_until(lambda: site.run(probe), "lock-c:7420 has a problem: `users_file` failed to reload")
+
+    # Until then, the validation stops it.
+    skip_status = 'fairlock() { [ "$1" = status ] || command fairlock "$@"; }\n'
     for script in [
-        steps("runbooks/upgrade", "upgrade"),
+        skip_status + steps("runbooks/upgrade", "upgrade"),
         "ssh root@lock-c systemctl reload fairlock",
     ]:
         with pytest.raises(subprocess.CalledProcessError) as failure:

@@ -17,6 +17,8 @@ pub struct Config {
     pub raft: bool,
     /// This node's address in replies. If `None`, the local address of each connection.
     pub advertise: Option<String>,
+    /// The port of the admin page, to which the pages of other nodes link.
+    pub admin_port: Option<u16>,
     /// The shared secrets, each of which grants unrestricted access.
     pub secrets: Vec<Secret>,
     /// Peers must prove one of these secrets. This node presents the first.
@@ -44,6 +46,7 @@ impl Default for Config {
             cluster: ClusterConfig::default(),
             raft: false,
             advertise: None,
+            admin_port: None,
             secrets: Vec::new(),
             cluster_secrets: Vec::new(),
             users: None,

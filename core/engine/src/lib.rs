@@ -52,6 +52,7 @@ pub mod problem;
 pub mod replication;
 
 // The node's state, and views of it.
+mod health;
 mod store;
 mod user_stats;
 pub mod view;

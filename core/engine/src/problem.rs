@@ -2,7 +2,7 @@
 
 use crate::metrics::Limit;
 
-/// A condition that fails `fairlock status`, or makes the node refuse clients.
+/// A condition that the admin page shows as a banner, and that `fairlock status` prints.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Problem {
     /// The kind of condition.
@@ -38,6 +38,8 @@ impl Problem {
 pub enum ProblemKind {
     /// The node cannot reach a majority of the Raft voters.
     NoQuorum,
+    /// The node has lost its quorum so recently that an election is the likely cause.
+    Election,
     /// The node knows of no active node.
     NoActiveNode,
     /// The node is not ready, for a reason that no other problem gives.
@@ -56,14 +58,37 @@ pub enum ProblemKind {
     Accept,
     /// A certificate in the node's chain has expired.
     Certificate,
+    /// A certificate in the node's chain expires within a week.
+    CertificateExpiring,
+    /// A file with credentials has failed to reload.
+    Reload,
+    /// The node's users, passwords or shared secrets differ from those of the active node.
+    Credentials,
+    /// A peer reports a problem of its own.
+    OtherNode,
 }
 
 impl ProblemKind {
+    /// Returns whether a status reply has this kind in `problem`, which fails `fairlock status`,
+    /// rather than in `warning`.
+    pub(crate) const fn fails_status(self) -> bool {
+        matches!(
+            self,
+            Self::Membership
+                | Self::Peers
+                | Self::GrantsPaused
+                | Self::Journal
+                | Self::Reload
+                | Self::Credentials
+        )
+    }
+
     /// Returns the name in the admin API. A limit has the name of its metric label.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::NoQuorum => "no_quorum",
+            Self::Election => "election",
             Self::NoActiveNode => "no_active_node",
             Self::NotReady => "not_ready",
             Self::Membership => "membership",
@@ -73,6 +98,10 @@ impl ProblemKind {
             Self::Limit(limit) => limit.as_str(),
             Self::Accept => "accept",
             Self::Certificate => "certificate",
+            Self::CertificateExpiring => "certificate_expiring",
+            Self::Reload => "reload",
+            Self::Credentials => "credentials",
+            Self::OtherNode => "other_node",
         }
     }
 }

@@ -13,6 +13,8 @@ pub struct UserStats {
     pub name: Option<String>,
     /// The holders, waiters and memory. A standby reports its replica.
     pub usage: Usage,
+    /// The user's own memory limit, if it has one.
+    pub max_memory: Option<u64>,
     /// Counters since startup.
     pub counters: UserCounters,
     /// The logins on this node with each of the user's secrets, in the order of the users file.
@@ -27,6 +29,8 @@ pub struct UserStats {
 pub struct UsersSnapshot {
     users: Arc<Users>,
     shared_secrets: usize,
+    /// The node's `max_memory`.
+    max_memory: u64,
     logins: LoginCounts,
     requests: UsageByUser,
     observers: UsageByUser,
@@ -38,6 +42,7 @@ impl UsersSnapshot {
         Self {
             users: acl.users().clone(),
             shared_secrets: acl.secret_count(),
+            max_memory: engine.stats().max_memory,
             logins: acl.logins().clone(),
             requests: engine.table().usage().clone(),
             observers: engine.observers().usage().clone(),
@@ -59,6 +64,7 @@ impl UsersSnapshot {
             stats.push(UserStats {
                 name: Some(name.clone()),
                 usage,
+                max_memory: user.max_memory(self.max_memory),
                 counters: self.counters.of(Some(user.id())),
                 logins: self.logins(Some(user.id()), user.credentials().len()),
             });
@@ -67,6 +73,7 @@ impl UsersSnapshot {
         let unnamed = UserStats {
             name: None,
             usage: unclaimed,
+            max_memory: None,
             counters: self.counters.of(None),
             logins: self.logins(None, self.shared_secrets),
         };

@@ -35,6 +35,8 @@ pub const TIME_MIN_MS: u64 = 1;
 
 /// Maximum lease or bounded wait (365 days), in milliseconds.
 pub const TIME_MAX_MS: u64 = 31_536_000_000;
+/// The lease that the clients request unless the caller sets one, in milliseconds.
+pub const DEFAULT_LEASE_MS: u64 = 30_000;
 
 /// Exclusive upper bound of tokens, chosen so that they fit in an `i64`.
 pub const TOKEN_END: u64 = 1 << 63;

@@ -8,7 +8,8 @@ use fairlock_protocol::{Key, Mode, Permits, Token, Wait};
 use std::time::Duration;
 
 /// The lease of a lock that is acquired without one.
-pub const DEFAULT_LEASE: Duration = Duration::from_secs(30);
+pub const DEFAULT_LEASE: Duration =
+    Duration::from_millis(fairlock_protocol::limits::DEFAULT_LEASE_MS);
 
 /// The shortest lease that can be renewed automatically.
 const MIN_KEEP_ALIVE_LEASE: Duration = Duration::from_secs(1);

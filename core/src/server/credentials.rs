@@ -278,7 +278,7 @@ fn reject_blank_users_file(source: &Source) -> Result<(), ServerError> {
     if source.read_text().is_ok_and(|text| text.trim().is_empty()) {
         return Err(ServerError::UsersFile {
             path: source.path().to_owned(),
-            line: None,
+            line: Some(1),
             problem: "file is empty; to remove all users, leave a comment in it".to_owned(),
         });
     }

@@ -8,6 +8,7 @@ use super::credentials::Credentials;
 use crate::net::tls::Acceptor;
 use crate::reload::ReloadStatus;
 use fairlock_engine::Input;
+use fairlock_engine::problem::{Problem, ProblemKind};
 use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
@@ -74,6 +75,42 @@ impl ExpiryReminder {
     }
 }
 
+/// Returns the problems of the files, whose reloads have the given `status`.
+fn file_problems(credentials: &Credentials, status: &[(&str, ReloadStatus)]) -> Vec<Problem> {
+    let failed = status.iter().filter(|(_, status)| status.error.is_some());
+    let failures = failed.map(|(setting, _)| {
+        let message = format!(
+            "`{setting}` failed to reload, so this node uses its previous contents and cannot \
+             restart; look for `reload failed` in its log"
+        );
+        Problem::warning(ProblemKind::Reload, message)
+    });
+
+    let not_after = credentials
+        .acceptor
+        .as_ref()
+        .and_then(|tls| tls.not_after());
+    let expiry = not_after
+        .map(|not_after| Duration::from_secs(not_after).saturating_sub(clock::unix_time()))
+        .and_then(certificate_problem);
+    failures.chain(expiry).collect()
+}
+
+/// Returns the problem of a certificate that is valid for the `remaining` time, if it has one.
+fn certificate_problem(remaining: Duration) -> Option<Problem> {
+    if remaining.is_zero() {
+        let message =
+            "a certificate in `tls_cert` has expired, so clients that verify it cannot connect";
+        return Some(Problem::refusal(ProblemKind::Certificate, message));
+    }
+
+    (remaining <= EXPIRY_NOTICE).then(|| {
+        let hours = remaining.as_secs().div_ceil(3600);
+        let message = format!("a certificate in `tls_cert` expires within {hours}h; renew it");
+        Problem::warning(ProblemKind::CertificateExpiring, message)
+    })
+}
+
 /// Replaces `last`, and returns the new value if it differs.
 fn record_change<T: Clone + PartialEq>(last: &mut T, current: T) -> Option<T> {
     let previous = mem::replace(last, current);
@@ -95,11 +132,16 @@ pub(super) async fn watch(
     let mut sent_secrets = credentials.secrets.get();
     let mut sent_peer_secrets = credentials.peer_secrets();
     let mut sent_users = credentials.users.get();
+    let mut sent_problems = Vec::new();
     let mut permission_check: Option<JoinHandle<()>> = None;
 
     loop {
         if let Some(acceptor) = &credentials.acceptor {
             reminder.check(acceptor);
+        }
+        let problems = file_problems(&credentials, &logged);
+        if let Some(problems) = record_change(&mut sent_problems, problems) {
+            let _ = commands.send(DriverCommand::Input(Input::FileProblems(problems)));
         }
 
         let forced = tokio::select! {

@@ -8,7 +8,7 @@ use super::credentials::Credentials;
 use crate::reload::ReloadStatus;
 use fairlock_engine::Node;
 use fairlock_engine::incidents::{Incident, IncidentFilter};
-use fairlock_engine::locks::{ContendedKey, ListCursor, TopKeysScan};
+use fairlock_engine::locks::{ContendedKey, ListCursor, LockRow, TopKeysScan, UserCursor};
 use fairlock_engine::problem::Problem;
 use fairlock_engine::secret::Secret;
 use fairlock_engine::view::{LockView, NodeStatus, UserStats, WaiterView};
@@ -38,6 +38,12 @@ pub struct LocksView {
     pub locks: Vec<LockView>,
     /// The cursor for the next page, or `None` on the last page.
     pub next: Option<Vec<u8>>,
+}
+
+/// The position of a scan for [`ServerView::locks`].
+enum LockCursor {
+    All(ListCursor),
+    User(UserCursor),
 }
 
 /// A page of the holders of a key.
@@ -173,6 +179,11 @@ impl ServerView {
         end.since(clock::time()).duration()
     }
 
+    /// Returns whether `status` reports a lack of quorum whose likely cause is still an election.
+    pub fn is_electing(status: &NodeStatus) -> bool {
+        status.election_deadline > Some(clock::time())
+    }
+
     /// Returns the time since the server started.
     pub fn uptime(&self) -> Duration {
         self.started.elapsed()
@@ -208,14 +219,20 @@ impl ServerView {
         Some(status)
     }
 
-    /// Returns the problems in the node's status reply, and its reasons for refusing clients.
+    /// Returns the problems in the node's status reply, and then those that its peers report.
     pub fn problems(&self) -> Option<Vec<Problem>> {
         self.query(|node| node.problems(clock::time()))
     }
 
     /// Returns up to `limit` held keys that start with `prefix`, resuming after the key `after`.
-    /// The scan is not atomic.
-    pub fn locks(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Option<LocksView> {
+    /// With a `user`, returns only the keys that it holds. The scan is not atomic.
+    pub fn locks(
+        &self,
+        prefix: &[u8],
+        user: Option<&str>,
+        after: Option<&[u8]>,
+        limit: usize,
+    ) -> Option<LocksView> {
         // `Key::new` rejects both an empty prefix, which matches every key, and one that is too
         // long to match any.
         let encoded = match Key::new(prefix) {
@@ -226,15 +243,21 @@ impl ServerView {
 
         let prefix = Prefix::from_encoded(&encoded);
         let after = after.and_then(|after| Key::new(after).ok());
-        let cursor = ListCursor::new(prefix, after.as_ref().map(Key::as_ref));
+        let after = after.as_ref().map(Key::as_ref);
+        let cursor = match user {
+            Some(user) => LockCursor::User(UserCursor::new(user.to_owned(), prefix, after)),
+            None => LockCursor::All(ListCursor::new(prefix, after)),
+        };
 
         let state = (LocksView::default(), cursor);
         let (page, _) = self.run_steps(state, move |(page, cursor), node| {
             let table = node.engine().table();
             let count = ROWS_PER_STEP.min(limit - page.locks.len());
-            let more = cursor.next_rows(table, clock::time(), count, |row| {
-                page.locks.push(LockView::new(node.engine(), &row));
-            });
+            let emit = |row: LockRow<'_>| page.locks.push(LockView::new(node.engine(), &row));
+            let more = match cursor {
+                LockCursor::All(cursor) => cursor.next_rows(table, clock::time(), count, emit),
+                LockCursor::User(cursor) => cursor.next_rows(table, clock::time(), count, emit),
+            };
 
             page.next = match page.locks.last() {
                 Some(last) if more => Some(last.key.clone()),

@@ -266,12 +266,14 @@ async fn users(State(app): AppState) -> HttpResult<Json<UsersBody>> {
 }
 
 async fn locks(State(app): AppState, RawQuery(query): RawQuery) -> HttpResult<Json<LocksBody>> {
-    let query = QueryParams::parse(query.as_deref(), &["prefix", "after", "limit"])?;
+    let query = QueryParams::parse(query.as_deref(), &["prefix", "user", "after", "limit"])?;
+    let user = query.value("user", "a user name", |text| Some(text.to_owned()))?;
     let prefix = query.bytes("prefix")?.unwrap_or_default();
     let after = query.bytes("after")?;
     let limit = query.limit()?;
 
-    let list = move |view: &ServerView| view.locks(&prefix, after.as_deref(), limit);
+    let list =
+        move |view: &ServerView| view.locks(&prefix, user.as_deref(), after.as_deref(), limit);
     let page = app.lists.run(&app.view, list).await?;
     Ok(Json(page.into()))
 }

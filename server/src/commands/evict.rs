@@ -6,7 +6,7 @@ use crate::arguments::EvictArgs;
 use crate::exit::{self, Failure};
 use crate::text;
 use fairlock::__internal::Block;
-use fairlock::Client;
+use fairlock::{Client, GrantState, KeyState};
 use std::io::{self, Write};
 
 pub(crate) fn evict(arguments: &EvictArgs) -> Result<u8, Failure> {
@@ -20,14 +20,27 @@ pub(crate) fn evict(arguments: &EvictArgs) -> Result<u8, Failure> {
         return Err(not_held(&client, key, arguments.token));
     };
 
+    let had_ended = arguments.token.is_none() && had_ended(&client, key.bytes());
     let key = text::key(key.bytes());
     let remaining = text::duration(remaining);
     let summary = match arguments.token {
         Some(token) => format!("evicted token {token}; it holds {key} for at most {remaining}"),
+        None if had_ended => {
+            format!("{key} had no holder to evict; min_hold keeps it for {remaining}")
+        }
         None => format!("evicted {key}; it is free in at most {remaining}"),
     };
     exit::ignore_broken_pipe(writeln!(io::stdout(), "{summary}"))?;
     Ok(exit::OK)
+}
+
+/// Returns whether only the `min_hold` of a grant that was never evicted keeps `key` held.
+fn had_ended(client: &Client, key: &[u8]) -> bool {
+    let Ok(KeyState::Held(lock)) = client.inspect(key).block() else {
+        return false;
+    };
+    let is_retained = matches!(lock.state, GrantState::Released | GrantState::Expired);
+    is_retained && lock.holders == 1 && !lock.evicted
 }
 
 fn evict_selected(client: &Client, arguments: &EvictArgs) -> Result<u8, Failure> {

@@ -29,6 +29,8 @@ struct Row {
     token: Token,
     age_ms: u64,
     remaining_ms: u64,
+    /// Zero if the template has no `free_in`.
+    free_in_ms: u64,
     template: Rc<Template>,
 }
 
@@ -65,6 +67,7 @@ impl Listing {
         let token = mem::replace(&mut grant.token, placeholder);
         let age = mem::take(&mut grant.age);
         let remaining = mem::take(&mut grant.remaining);
+        let free_in = grant.free_in.as_mut().map(mem::take).unwrap_or_default();
         let template = self.intern(Template(grant));
 
         self.rows.push(Row {
@@ -73,6 +76,7 @@ impl Listing {
             token,
             age_ms: age.as_millis() as u64,
             remaining_ms: remaining.as_millis() as u64,
+            free_in_ms: free_in.as_millis() as u64,
             template,
         });
     }
@@ -107,6 +111,9 @@ impl Listing {
         grant.token = row.token;
         grant.age = Duration::from_millis(row.age_ms);
         grant.remaining = Duration::from_millis(row.remaining_ms);
+        if let Some(free_in) = &mut grant.free_in {
+            *free_in = Duration::from_millis(row.free_in_ms);
+        }
         grant
     }
 }
@@ -132,6 +139,7 @@ mod tests {
         same_key.age = Duration::from_millis(1234);
 
         let mut other_client = first.clone();
+        other_client.free_in = Some(Duration::from_millis(5678));
         other_client.key_bytes = b"a\xff".to_vec();
         other_client.name = Some(b"other".to_vec());
 

@@ -74,9 +74,9 @@ fn cells(lock: &HeldLock) -> [String; 11] {
     [
         text::key(&lock.key_bytes),
         describe_mode(lock),
-        lock.state.to_string(),
+        lock.describe_state().to_owned(),
         text::duration(lock.age),
-        text::duration(lock.remaining),
+        text::duration(lock.free_in.unwrap_or(lock.remaining)),
         lock.waiters.to_string(),
         text::user(lock.user.as_deref()),
         text::name(lock.name.as_deref()),

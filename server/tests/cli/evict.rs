@@ -139,7 +139,7 @@ fn holders_are_selected_by_token_or_prefix() {
     succeed(&server, "acquire --lease=1h y:job");
     let evicted = |key| {
         succeed(&server, &format!("inspect {key}"))
-            .matches("outranked")
+            .matches("state    evicted")
             .count()
     };
 
@@ -164,6 +164,64 @@ fn holders_are_selected_by_token_or_prefix() {
     for line in ["evict", "evict --yes", "evict y:job --prefix y:"] {
         expect_exit(&server, line, exit::USAGE);
     }
+}
+
+#[test]
+fn evicted_lock_shows_when_its_key_is_free() {
+    let server = Server::start();
+    succeed(&server, "acquire --lease=10m --min-hold=10h k");
+    let inspect = || -> serde_json::Value {
+        serde_json::from_str(&succeed(&server, "inspect --json k")).expect("JSON")
+    };
+    let valid = inspect();
+    assert!(
+        valid["evicted"] == false && valid["free_in"].is_null(),
+        "{valid}"
+    );
+
+    // `min_hold` outlasts the lease, so it decides.
+    succeed(&server, "evict k");
+    let text = succeed(&server, "inspect k");
+    assert!(text.contains("state    evicted\n"), "{text}");
+    assert!(text.contains("free     in at most 9h59m"), "{text}");
+
+    let table = succeed(&server, "locks");
+    assert!(
+        table.contains(" evicted ") && table.contains(" 9h59m"),
+        "{table}"
+    );
+
+    let refusal = server.run(&["acquire", "--wait=0.01", "k"]).err;
+    assert!(
+        refusal.contains("(evicted; it holds the key for at most 35"),
+        "{refusal}"
+    );
+
+    // `state` and `remaining` keep their meaning.
+    let json = inspect();
+    assert!(
+        json["evicted"] == true && json["state"] == "outranked",
+        "{json}"
+    );
+    assert!(
+        json["remaining"].as_f64().expect("seconds") <= 600.0,
+        "{json}"
+    );
+    assert!(
+        json["free_in"].as_f64().expect("seconds") > 35_000.0,
+        "{json}"
+    );
+}
+
+#[test]
+fn key_that_only_min_hold_keeps_is_not_called_evicted() {
+    let server = Server::start();
+    let token = succeed(&server, "acquire --min-hold=10h k");
+    succeed(&server, &format!("release k {}", token.trim()));
+
+    let report = succeed(&server, "evict k");
+    let expected = "k had no holder to evict; min_hold keeps it for 9h59m";
+    assert!(report.starts_with(expected), "{report}");
 }
 
 #[test]
@@ -195,7 +253,10 @@ fn eviction_survives_failover_and_restart() {
             cluster.start_node(node);
 
             let holder = run(&["inspect", "k"]);
-            assert!(holder.out.contains("outranked"), "{mode}: {holder:?}");
+            assert!(
+                holder.out.contains("state    evicted\n"),
+                "{mode}: {holder:?}"
+            );
         }
         assert_eq!(run(&["renew", "k", token.trim()]).code, exit::LOST);
     }

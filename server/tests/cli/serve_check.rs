@@ -6,6 +6,7 @@ use fairlock_test_support::{
 use std::fs;
 
 const VALID: &str = "the configuration is valid\n";
+const CANNOT_CREATE: &str = "cannot create the data directory";
 
 fn check(arguments: &[&str]) -> Outcome {
     outcome(fairlock([&["serve", "--check"], arguments].concat()))
@@ -17,6 +18,7 @@ fn creates_no_data_directory() {
     let checked = check(&["--data-dir", &dir.file("data")]);
 
     assert_eq!((checked.code, &*checked.out), (0, VALID), "{checked:?}");
+    assert!(!checked.err.contains(CANNOT_CREATE), "{checked:?}");
     assert!(!dir.join("data").exists());
 }
 
@@ -61,6 +63,7 @@ fn rejects_a_data_directory_that_it_cannot_write() {
     // systemd creates the directory when it first starts the service.
     let checked = check_without_root(&read_only.join("missing"));
     assert_eq!(checked.code, 0, "{checked:?}");
+    assert!(checked.err.contains(CANNOT_CREATE), "{checked:?}");
 }
 
 #[test]

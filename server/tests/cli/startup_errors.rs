@@ -108,6 +108,8 @@ fn check_config_file(dir: &TempDir) {
         assert_refused(dir, &["--config", &file], exit::USAGE, &fragments);
     };
 
+    refused("max_hold = 60", &["unknown setting max_hold", "users file"]);
+
     // A misspelled name, a wrong type, a missing value, a value out of range, and a duplicate.
     refused(
         "max_lease = 5\n\nmax_leese = 5\n",
@@ -176,7 +178,7 @@ fn check_users_file(dir: &TempDir) {
     let refused = |text: String, fragments: &[&str]| {
         let file = dir.write("users.toml", &text);
         let fragments = [&[file.as_str()], fragments].concat();
-        assert_refused(dir, &["--users-file", &file], exit::FAILED, &fragments);
+        assert_refused(dir, &["--users-file", &file], exit::USAGE, &fragments);
     };
 
     // A missing closing quote, a password without quotes, and a password in place of its hash.

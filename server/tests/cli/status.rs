@@ -137,44 +137,164 @@ fn names_the_cause_of_a_raft_rejection() {
     }
 }
 
-#[test]
-fn node_with_other_users_is_named() {
-    let users = |password, prefixes| {
-        format!("[[user]]\nname = 'app'\nsecret = '{password}'\nkey_prefixes = {prefixes}\n")
-    };
+const USERS: &str = "[[user]]\nname = 'app'\nsecret = 'old'\nkey_prefixes = ['a:']\n";
 
-    for mode in ["priority", "raft"] {
-        // The passwords differ from the start, but they are not compared.
+/// A cluster whose nodes each have their own files.
+struct ClusterWithFiles {
+    cluster: Cluster,
+    dir: TempDir,
+}
+
+impl ClusterWithFiles {
+    const FILES: [(&str, &str); 3] = [
+        ("users-file", USERS),
+        ("secret-file", CLIENT_SECRET),
+        ("cluster-secret-file", CLUSTER_SECRET),
+    ];
+
+    /// Starts the nodes, and waits until the first is active and `status` finds no problem.
+    fn start(mode: &str) -> Self {
         let dir = TempDir::new("status");
         let mut cluster = Cluster::stopped(NODES, &["--cluster-mode", mode]);
         for index in 0..NODES {
-            let file = dir.write(&index.to_string(), &users(index, "['a:']"));
             let mut command = cluster.command(index);
-            command.args(["--users-file", &file]);
-            command.env("FAIRLOCK_SECRET", CLIENT_SECRET);
+            for (option, text) in Self::FILES {
+                let path = dir.write(&format!("{option}-{index}"), text);
+                command.arg(format!("--{option}={path}"));
+            }
             cluster.start_node_with(index, command);
         }
+
         until_status(&cluster, |status| {
-            status.code == 0 && status.out.matches(" standby ").count() == NODES - 1
+            let first_row = status.out.lines().nth(1).unwrap_or_default();
+            let standbys = status.out.matches(" standby ").count();
+            status.code == 0 && first_row.contains(" active ") && standbys == NODES - 1
         });
+        Self { cluster, dir }
+    }
 
-        // A new prefix reaches only the last node, which has the lowest priority.
-        let last = NODES - 1;
-        let add_prefix = |index: usize| {
-            dir.write(&index.to_string(), &users(index, "['a:', 'b:']"));
-            cluster.node(index).signal(Signal::HUP);
+    fn replace(&self, index: usize, option: &str, text: &str) {
+        self.dir.write(&format!("{option}-{index}"), text);
+        self.cluster.node(index).signal(Signal::HUP);
+    }
+
+    /// Waits until `status` fails because of the credentials of exactly the given nodes.
+    fn until_different(&self, nodes: &[usize]) {
+        let is_named = |status: &Outcome, index: usize| {
+            let address = self.cluster.address(index);
+            status
+                .err
+                .contains(&format!("{address} has a problem: this node's users"))
         };
-        add_prefix(last);
-        let warning = format!("the users of {} differ from", cluster.address(last));
-        let differing = until_status(&cluster, |status| status.err.contains(&warning));
-        assert_eq!(differing.code, exit::FAILED);
+        let code = if nodes.is_empty() { 0 } else { exit::FAILED };
+        until_status(&self.cluster, |status| {
+            let named = Vec::from_iter((0..NODES).filter(|index| is_named(status, *index)));
+            named == nodes && status.code == code
+        });
+    }
+}
 
-        (0..last).for_each(add_prefix);
-        until_status(&cluster, |status| status.code == 0);
+#[test]
+fn node_with_other_credentials_is_named() {
+    for mode in ["priority", "raft"] {
+        let mut nodes = ClusterWithFiles::start(mode);
+        let last = NODES - 1;
+
+        // A prefix, a password or a shared secret reaches only the node with the lowest priority.
+        for (option, changed, original) in [
+            ("users-file", USERS.replace("a:", "b:"), USERS),
+            ("users-file", USERS.replace("old", "new"), USERS),
+            (
+                "secret-file",
+                format!("{CLIENT_SECRET}\n\nnew\n"),
+                CLIENT_SECRET,
+            ),
+        ] {
+            nodes.replace(last, option, &changed);
+            nodes.until_different(&[last]);
+            nodes.replace(last, option, original);
+            nodes.until_different(&[]);
+        }
+
+        // A leaked password is replaced on the active node first.
+        let replaced = USERS.replace("old", "new");
+        nodes.replace(0, "users-file", &replaced);
+        nodes.until_different(&[1, last]);
+        (1..NODES).for_each(|index| nodes.replace(index, "users-file", &replaced));
+        nodes.until_different(&[]);
 
         // A node without a users file differs too.
-        cluster.kill(last);
-        start_node(&mut cluster, last, CLIENT_SECRET);
-        until_status(&cluster, |status| status.err.contains(&warning));
+        nodes.cluster.kill(last);
+        start_node(&mut nodes.cluster, last, CLUSTER_SECRET);
+        nodes.until_different(&[last]);
     }
+}
+
+#[test]
+fn order_of_secrets_is_no_difference() {
+    for mode in ["priority", "raft"] {
+        let nodes = ClusterWithFiles::start(mode);
+        let last = NODES - 1;
+
+        // The first step of a rotation adds a second secret to each file.
+        let rotate = |index, cluster_secrets: String, passwords| {
+            nodes.replace(index, "cluster-secret-file", &cluster_secrets);
+            nodes.replace(index, "users-file", &USERS.replace("'old'", passwords));
+        };
+        let accept_both = |index| {
+            rotate(
+                index,
+                format!("{CLUSTER_SECRET}\n\nnext\n"),
+                "['old', 'new']",
+            )
+        };
+        (0..last).for_each(accept_both);
+        nodes.until_different(&[last]);
+        accept_both(last);
+        nodes.until_different(&[]);
+
+        // The second step reaches only the active node. The extra password shows when the others
+        // have received its new digest.
+        let swapped = format!("next\n\n{CLUSTER_SECRET}\n");
+        rotate(0, swapped.clone(), "['new', 'old', 'extra']");
+        nodes.until_different(&[1, last]);
+        rotate(0, swapped, "['new', 'old']");
+        nodes.until_different(&[]);
+    }
+}
+
+#[test]
+fn clients_receive_nothing_that_depends_on_a_password() {
+    let nodes = ClusterWithFiles::start("priority");
+    let digests = || {
+        let mut command = fairlock(["status", "--json", "--servers", &nodes.cluster.list()]);
+        command.env("FAIRLOCK_SECRET", CLIENT_SECRET);
+        let status: serde_json::Value = serde_json::from_str(&outcome(command).out).expect("JSON");
+        let digest = |index: usize| {
+            status["nodes"][index]["users_digest"]
+                .as_str()
+                .map(str::to_owned)
+        };
+        Vec::from_iter((0..NODES).map(|index| digest(index).expect("a digest")))
+    };
+    let before = digests();
+
+    nodes.replace(1, "users-file", &USERS.replace("old", "new"));
+    nodes.until_different(&[1]);
+    assert_eq!(digests(), before);
+}
+
+#[test]
+fn failed_reload_is_a_problem() {
+    let nodes = ClusterWithFiles::start("raft");
+    nodes.replace(1, "users-file", "secret = 'unfinished");
+
+    let address = nodes.cluster.address(1);
+    let problem = format!("{address} has a problem: `users_file` failed to reload");
+    let failed = until_status(&nodes.cluster, |status| status.err.contains(&problem));
+    assert_eq!(failed.code, exit::FAILED);
+    assert!(!failed.err.contains("unfinished"), "{failed:?}");
+
+    nodes.replace(1, "users-file", USERS);
+    until_status(&nodes.cluster, |status| status.code == 0);
 }

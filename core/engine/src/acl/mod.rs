@@ -14,7 +14,7 @@ use crate::socket::SocketId;
 use blake2::{Blake2s256, Digest};
 use fairlock_protocol::{KeyRef, Millis};
 use rustc_hash::{FxHashMap, FxHashSet};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 
@@ -169,6 +169,19 @@ impl Acl {
     /// Returns a digest of the users, which does not depend on their order or their passwords.
     pub(crate) fn users_digest(&self) -> u64 {
         self.users_digest
+    }
+
+    /// Returns a hash of the users, their passwords and the shared secrets, in any order. It could
+    /// confirm a guess, so it must not leave the process.
+    pub(crate) fn credentials_hash(&self) -> [u8; 32] {
+        let mut digest = Blake2s256::new();
+        for user in self.users.values() {
+            user.add_to_digest(&mut digest);
+            add_secrets(&mut digest, "password", user.passwords());
+            add_secrets(&mut digest, "hash", user.hashes());
+        }
+        add_secrets(&mut digest, "secret", self.secrets.iter());
+        digest.finalize().into()
     }
 
     pub(crate) fn logins(&self) -> &LoginCounts {
@@ -425,6 +438,17 @@ fn digest_of(users: &Users) -> u64 {
 
     let hash = digest.finalize();
     u64::from_le_bytes(std::array::from_fn(|index| hash[index]))
+}
+
+fn add_secrets<'a>(
+    digest: &mut Blake2s256,
+    field: &str,
+    secrets: impl Iterator<Item = &'a Secret>,
+) {
+    for secret in BTreeSet::from_iter(secrets.map(Secret::as_bytes)) {
+        digest.update(format!("{field} {} ", secret.len()));
+        digest.update(secret);
+    }
 }
 
 /// Returns the *source* against which a client's checks count: its IPv4 address, or its IPv6 /64

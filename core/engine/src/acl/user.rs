@@ -127,6 +127,15 @@ impl User {
         &self.credentials
     }
 
+    pub(super) fn passwords(&self) -> impl Iterator<Item = &Secret> {
+        self.credentials
+            .iter()
+            .filter_map(|credential| match credential {
+                Credential::Password(password) => Some(password),
+                Credential::Hash(_) => None,
+            })
+    }
+
     pub(super) fn hashes(&self) -> impl Iterator<Item = &Secret> {
         self.credentials
             .iter()

@@ -157,6 +157,13 @@ pub fn alpn_name(secret: Option<&Secret>, address: &str) -> Vec<u8> {
     hex(&mac.finalize().into_bytes()).into_bytes()
 }
 
+/// Returns the digest by which peers compare their `credentials` (Authorization 14).
+pub(crate) fn credentials_digest(secret: &Secret, credentials: &[u8]) -> u64 {
+    let mac = hmac(Some(secret), "fairlock credentials\n").chain_update(credentials);
+    let bytes = mac.finalize().into_bytes();
+    u64::from_le_bytes(std::array::from_fn(|index| bytes[index]))
+}
+
 /// Starts an HMAC. Each purpose has its own `label`.
 fn hmac(secret: Option<&Secret>, label: &str) -> SimpleHmac<Blake2s256> {
     SimpleHmac::new_from_slice(secret.map_or(&[], Secret::as_bytes))

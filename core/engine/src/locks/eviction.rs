@@ -1,8 +1,8 @@
 //! Evicts grants, on request or after their user's `max_hold`. See "Eviction" in
 //! `docs/semantics.md`.
 //!
-//! An evicted grant is *outranked*, like the loser of a conflict, and the table does not record
-//! which of the two happened. Only the [`EndCause`] that is reported at the time does.
+//! An evicted grant is *outranked*, like the loser of a conflict, and the log does not record which
+//! of the two happened. The table infers it from whether the key has had incompatible holders.
 
 use super::{ConnectionId, EndCause, Engine, GrantId};
 use crate::record::Owner;
@@ -50,9 +50,7 @@ impl Engine {
             self.evict_grant(now, grant, EndCause::Evicted { by });
         }
 
-        let lease_end = self.table.deadline(grant.slot);
-        let min_hold_end = self.table.min_hold_end(grant.slot);
-        Some(lease_end.max(min_hold_end).since(now))
+        Some(self.table.latest_end(grant.slot).since(now))
     }
 
     /// Evicts a grant if its user's renewal would extend it, although it has reached the limit that

@@ -3,7 +3,7 @@
 use super::collections::SHARDS;
 use super::table::{LockRow, LockTable};
 use crate::time::Time;
-use fairlock_protocol::{Key, KeyRef, Prefix};
+use fairlock_protocol::{Key, KeyRef, Prefix, Token};
 
 /// A call starts no further shard once it has examined this many keys.
 const KEYS_PER_CALL: usize = 1024;
@@ -97,5 +97,67 @@ impl ListCursor {
 
         self.next_shard = shard + 1;
         size
+    }
+}
+
+/// A position in the listing of the keys that one user holds, in the order of [`ListCursor`].
+#[derive(Clone, Debug)]
+pub struct UserCursor {
+    user: String,
+    prefix: Box<[u8]>,
+    /// Lists all keys, so that those without the prefix count towards the work of a call too.
+    keys: ListCursor,
+    /// A key whose holders are being searched, and the last one that was examined.
+    current: Option<(Key, Option<Token>)>,
+}
+
+impl UserCursor {
+    /// Starts a listing of the keys of `user` that have `prefix` and follow `after`.
+    pub fn new(user: String, prefix: Prefix<'_>, after: Option<KeyRef<'_>>) -> Self {
+        Self {
+            user,
+            prefix: prefix.decode().into(),
+            keys: ListCursor::new(Prefix::from_encoded(b""), after),
+            current: None,
+        }
+    }
+
+    /// Like [`ListCursor::next_rows`], but a row describes the user's oldest grant of its key.
+    pub fn next_rows(
+        &mut self,
+        table: &LockTable,
+        now: Time,
+        mut limit: usize,
+        mut emit: impl FnMut(LockRow<'_>),
+    ) -> bool {
+        for _ in 0..KEYS_PER_CALL {
+            if limit == 0 {
+                break;
+            }
+
+            let Some((key, after)) = self.current.take() else {
+                let more = self.keys.next_rows(table, now, 1, |row| {
+                    self.current = Some((row.key.to_key(), None));
+                });
+                if self.current.is_none() {
+                    return more;
+                }
+                continue;
+            };
+            if !key.bytes().starts_with(&self.prefix) {
+                continue;
+            }
+
+            let Some(row) = table.holders(now, key.as_ref(), after).next() else {
+                continue;
+            };
+            if row.owner.user_name() == Some(&self.user) {
+                emit(row);
+                limit -= 1;
+            } else if row.holders > 1 {
+                self.current = Some((key, Some(row.token)));
+            }
+        }
+        true
     }
 }

@@ -65,7 +65,7 @@ pub struct EngineStats {
     pub renewed: u64,
     /// Total grants that were released or cancelled.
     pub released: u64,
-    /// Total leases that expired.
+    /// Total leases that expired, other than those of evicted grants.
     pub expired: u64,
     /// Expired grants that `release_after_disconnect` ended before their lease did.
     pub released_after_disconnect: u64,

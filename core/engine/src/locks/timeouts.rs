@@ -179,9 +179,12 @@ impl Engine {
     /// Ends a grant as expired, and counts and reports it. This leaves no tombstone, because the
     /// client may still be renewing the grant on another node.
     fn expire_grant(&mut self, now: Time, grant: GrantId, cause: EndCause) {
-        let user = self.table.owner(grant.slot).user;
-        self.counters.expired += 1;
-        self.user_counters.of_mut(user).expired += 1;
+        // An evicted grant was counted when it was evicted.
+        if !self.table.is_evicted(grant.slot) {
+            let user = self.table.owner(grant.slot).user;
+            self.counters.expired += 1;
+            self.user_counters.of_mut(user).expired += 1;
+        }
         self.report_end(grant.slot, cause);
 
         // The client never received this grant, so `min_hold` does not apply (Minimum hold time 4).

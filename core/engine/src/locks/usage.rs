@@ -83,7 +83,7 @@ impl UsageByUser {
 /// The events of one user on this node. Like all counters, they exclude replicated changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct UserCounters {
-    /// Leases that expired.
+    /// Leases that expired, other than those of evicted grants.
     pub expired: u64,
     /// Grants that were evicted.
     pub evicted: u64,

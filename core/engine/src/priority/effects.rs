@@ -121,7 +121,12 @@ impl Priority {
         trace::effect(&self.config.membership, effect);
 
         match effect {
-            Effect::Send(peer, message) => self.send(peer, &Frame::Election(message)),
+            Effect::Send(peer, mut message) => {
+                if let ElectionMessage::Heartbeat(heartbeat) = &mut message {
+                    heartbeat.report = self.report;
+                }
+                self.send(peer, &Frame::Election(message));
+            }
             Effect::Dial(peer) => {
                 if let Some(link) = self.links.get_mut(&peer) {
                     link.dial(now);

@@ -1,6 +1,6 @@
 //! The messages of the election protocol.
 
-use crate::cluster::NodeId;
+use crate::cluster::{NodeId, NodeReport};
 use crate::log::Position;
 use serde::{Deserialize, Serialize};
 
@@ -79,6 +79,8 @@ pub struct Heartbeat {
     /// Whether the sender's last process may have made grants that its journal lacks, and that have
     /// yet to expire.
     pub may_lack_grants: bool,
+    /// For the operator. The election ignores it, and it is filled in when the heartbeat is sent.
+    pub report: NodeReport,
 }
 
 impl Heartbeat {

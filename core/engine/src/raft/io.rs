@@ -7,7 +7,7 @@
 //! Before a planned transfer of the leadership, the log sends [`RaftEvent::Freeze`]. The node stops
 //! making changes, commits the remaining ones, and answers with [`RaftRequest::Frozen`].
 
-use crate::cluster::{ChangeError, DialFailure, HandoffError};
+use crate::cluster::{ChangeError, DialFailure, HandoffError, NodeReport};
 use crate::locks::{Histogram, LockTable};
 use crate::time::Time;
 use bytes::Bytes;
@@ -66,6 +66,8 @@ pub enum RaftRequest {
     },
     /// Whether the node is behind with TLS handshakes, and should leave the leadership to others.
     Overloaded(bool),
+    /// What to add to this node's probes from now on.
+    Report(NodeReport),
     /// The node is shutting down. Transfer the leadership, now and whenever it is gained again.
     Leave,
 }
@@ -139,6 +141,8 @@ pub struct MemberStatus {
     pub health: Option<MemberHealth>,
     /// How many entries it has not acknowledged. Known only on the leader.
     pub lag: Option<u64>,
+    /// What its recent probe has reported, if it is a peer that has sent one.
+    pub report: Option<NodeReport>,
 }
 
 impl MemberStatus {

@@ -65,6 +65,9 @@ fn higher_token_wins() {
         merge_all(&mut node, modes);
         node.run_due_work();
         assert_eq!(valid(&node), *expected, "{modes:?}");
+
+        let holders = node.engine.table().holders(node.now, key("k"), None);
+        assert_eq!(holders.filter(|row| row.evicted).count(), 0, "{modes:?}");
         assert_eq!(node.standby().contents(), node.contents());
     }
 }

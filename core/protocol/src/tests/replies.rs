@@ -22,6 +22,7 @@ const REPLIES: &[&str] = &[
     "R k ok",
     "R k stale #7",
     "R k stale outranked=1 #7",
+    "I k held 5 26 0 - a:1 age=4 state=outranked evicted=1 free_in=296 #7",
     "R k ok remaining=29.5 #7",
     "K k ok #7",
     "K k stale",
@@ -224,7 +225,7 @@ fn longest_timeout_reply_fits_in_a_line() {
     let int = u32::MAX;
     let tag = format!("#{}.{}", u64::MAX, u32::MAX);
 
-    let grant = format!("age={int}.001 user={user} state=disconnected");
+    let grant = format!("age={int}.001 user={user} state=outranked evicted=1 free_in={int}.001");
     let weights = format!("limit={int} weight={int} holders={int} held_weight={long}");
     let options = format!("{weights} value={value} {grant} {tag}");
     let holder = format!("token={long} remaining={int}.001 waiters={long} name={name}");

@@ -147,6 +147,7 @@ fn report() -> ProbeReport {
         cluster: Some(CLUSTER),
         cannot_dial_receiver: false,
         port_fault: None,
+        application: Default::default(),
     }
 }
 

@@ -71,6 +71,7 @@ fn report() -> ProbeReport {
         cluster: None,
         cannot_dial_receiver: false,
         port_fault: None,
+        application: Default::default(),
     }
 }
 

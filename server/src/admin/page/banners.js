@@ -3,7 +3,7 @@
 import { activeNodeLink } from 'page/active-link.js'
 import { byId, element, setChildren } from 'page/dom.js'
 import { plural, shortTime } from 'page/format.js'
-import { escapeText } from 'page/text.js'
+import { escapeText, markCode } from 'page/text.js'
 
 /** @import { ClusterNode, Problem, Status } from 'page/json.js' */
 
@@ -17,6 +17,7 @@ const SPLIT_BRAIN_BANNER_S = 900
  */
 const PROBLEM_TITLES = {
   no_quorum: 'No quorum',
+  election: 'Election in progress',
   no_active_node: 'No active node',
   not_ready: 'Not ready',
   membership: 'Membership',
@@ -30,6 +31,10 @@ const PROBLEM_TITLES = {
   auth_queue: 'Too many logins',
   accept: 'Failed connections',
   certificate: 'Expired certificate',
+  certificate_expiring: 'Expiring certificate',
+  reload: 'Reload failed',
+  credentials: 'Different credentials',
+  other_node: 'Problem on another node',
 }
 
 /**
@@ -41,6 +46,7 @@ export function outage(status) {
   /** @param {string} kind */
   const has = (kind) => status.problems.some((problem) => problem.kind === kind)
   if (has('no_quorum')) return 'no quorum'
+  if (has('election')) return 'electing'
   if (has('no_active_node')) return 'no active node'
   return null
 }
@@ -96,16 +102,6 @@ function problemBanner({ kind, refuses_clients, message }, status) {
   // The title of a critical banner has a line of its own.
   const sentence = `${text[0].toUpperCase()}${text.slice(1)}.`
   return createBanner('critical', title, ...markCode(sentence))
-}
-
-/**
- * Returns the nodes of a message that has settings and commands in backticks.
- *
- * @param {string} message
- */
-function markCode(message) {
-  const parts = message.split('`')
-  return parts.map((part, index) => (index % 2 === 1 ? element('code', '', part) : part))
 }
 
 /** @param {Status} status */
@@ -185,11 +181,9 @@ function unreachableBanner(status) {
     return createBanner('warning', title, text)
   }
 
-  if (status.role === 'active') {
-    const text =
-      'A node that is cut off but still running becomes active too, which is a split brain.'
-    return createBanner('warning', title, text)
-  }
-
-  return null
+  const text =
+    status.role === 'active'
+      ? 'A node that is cut off but still running becomes active too, which is a split brain.'
+      : 'Fewer nodes are left to take over if the active node fails.'
+  return createBanner('warning', title, text)
 }

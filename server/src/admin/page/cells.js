@@ -52,6 +52,30 @@ const STATE_NOTES = {
   outranked: 'evicted or lost a conflict',
 }
 
+/** @param {Lock} lock */
+const stateName = (lock) => (lock.evicted ? 'evicted' : lock.state)
+
+/**
+ * @param {Lock} lock
+ * @returns {Cell}
+ */
+function stateCell(lock) {
+  const awaitsHolder = lock.evicted && lock.state === 'outranked'
+  const small = awaitsHolder ? 'its holder may still be working' : STATE_NOTES[lock.state]
+  return { className: 'word', text: stateName(lock), small }
+}
+
+/**
+ * Shows the rest of the lease or, if the token is stale, how long the grant can still hold its key.
+ *
+ * @param {Lock} lock
+ * @returns {Cell}
+ */
+function timeLeftCell({ remaining, free_in }) {
+  if (free_in === null) return numberCell(formatDuration(remaining))
+  return { ...numberCell(formatDuration(free_in)), small: 'until free, at most' }
+}
+
 /**
  * @param {Lock} lock
  * @returns {Cell[]}
@@ -59,14 +83,14 @@ const STATE_NOTES = {
 export function lockCells(lock) {
   const notes = []
   if (lock.holder_count > 1) notes.push(plural(lock.holder_count, 'holder'))
-  if (lock.state !== 'held') notes.push(lock.state)
+  if (lock.state !== 'held') notes.push(stateName(lock))
 
   return [
     keyCell(lock),
     clientCell(lock),
     modeCell(lock, notes),
     numberCell(formatDuration(lock.age)),
-    numberCell(formatDuration(lock.remaining)),
+    timeLeftCell(lock),
     numberCell(formatCount(lock.waiters)),
   ]
 }
@@ -78,12 +102,12 @@ export function lockCells(lock) {
 export function holderCells(holder) {
   return [
     clientCell(holder, Infinity),
-    { className: 'word', text: holder.state, small: STATE_NOTES[holder.state] },
+    stateCell(holder),
     modeCell(holder),
     { className: 'key token', text: holder.token },
     { ...displayText(holder.value ?? '–'), className: 'key lock-value' },
     numberCell(formatDuration(holder.age)),
-    numberCell(formatDuration(holder.remaining)),
+    timeLeftCell(holder),
   ]
 }
 

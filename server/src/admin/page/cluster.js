@@ -1,10 +1,10 @@
 // The overview's table of nodes.
 
 import { outage } from 'page/banners.js'
-import { byId, setText } from 'page/dom.js'
+import { byId, setChildren } from 'page/dom.js'
 import { plural } from 'page/format.js'
 import { numberCell, updateTable } from 'page/table.js'
-import { escapeText } from 'page/text.js'
+import { escapeText, markCode } from 'page/text.js'
 
 /** @import { ClusterNode, Status } from 'page/json.js' */
 /** @import { Cell } from 'page/table.js' */
@@ -12,7 +12,7 @@ import { escapeText } from 'page/text.js'
 /** @param {Status} status */
 export function showCluster(status) {
   const mode = status.raft ? `Raft mode, ${plural(status.raft.voters, 'voter')}` : 'Priority mode'
-  setText(byId('cluster-hint'), `${mode}: ${clusterSummary(status)}`)
+  setChildren(byId('cluster-hint'), `${mode}: `, ...markCode(clusterSummary(status)))
 
   const nodes = status.nodes.length > 0 ? status.nodes : [singleNode(status)]
   const rows = nodes.map((node) => nodeCells(node, status))
@@ -21,6 +21,7 @@ export function showCluster(status) {
 
 /** @param {Status} status */
 function clusterSummary(status) {
+  if (outage(status) === 'electing') return 'Electing a leader.'
   if (status.not_ready_reason !== null) return status.not_ready_reason
   if (status.nodes.length === 0) return 'Single node.'
 

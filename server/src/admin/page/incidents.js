@@ -2,6 +2,7 @@
 
 import { fetchFirstMatch } from 'page/api.js'
 import { incidentCells } from 'page/cells.js'
+import { byId } from 'page/dom.js'
 import { updatePager } from 'page/pager.js'
 import { view } from 'page/state.js'
 import { updateTable } from 'page/table.js'
@@ -13,6 +14,7 @@ import { keyQuery, MAX_NAME_LENGTH } from 'page/text.js'
 export function incidentHint() {
   if (view.openedKey) return 'of this key, on this node'
   if (view.prefix) return 'of these keys, on this node'
+  if (view.user !== null) return 'of all users, on this node'
   return 'on this node'
 }
 
@@ -36,11 +38,10 @@ export async function refreshIncidents(requestedView, turnPage) {
   const maxNameLength = openedKey ? Infinity : MAX_NAME_LENGTH
   const rows = page.incidents.map((incident) => incidentCells(incident, maxNameLength))
   updateTable('incidents', rows, 'No incidents.')
-  updatePager('incident-page', {
+  byId('old-incidents').hidden = incidentsBefore === null
+  updatePager('incident', {
     current: incidentsBefore,
     next: page.next,
-    nextLabel: 'Older',
-    firstLabel: 'Latest',
     turnTo: (cursor) => turnPage({ incidentsBefore: cursor }),
   })
 }

@@ -6,6 +6,7 @@ import { byId, setText } from 'page/dom.js'
 import { trouble } from 'page/header.js'
 import { isSnapshot } from 'page/search.js'
 import { shownStatus, view } from 'page/state.js'
+import { replacePlaceholders } from 'page/table.js'
 import { escapeText } from 'page/text.js'
 
 /** @import { Status } from 'page/json.js' */
@@ -30,6 +31,7 @@ export function showLive(status) {
   const summary = trouble(status)
   if (summary !== null) setIndicator(bannerLevel() ?? '', summary)
   else if (isSnapshot(view.search)) setIndicator('', 'snapshot')
+  else if (view.incidentsBefore !== null) setIndicator('', 'older incidents')
   else setIndicator('on', 'live')
 }
 
@@ -48,6 +50,7 @@ export function showError(error) {
   setText(byId('error'), `${summary} (${error.message}).${when} Retrying…`)
   byId('main').classList.add('stale')
   setIndicator('critical', label)
+  replacePlaceholders('Not available.')
 
   // The role may have changed since the last update.
   byId('role').className = 'pill unknown'

@@ -23,6 +23,8 @@ export type Lock = Key &
     state: string
     age: number
     remaining: number
+    evicted: boolean
+    free_in: number | null
     waiters: number
     holder_count: number
     value: string | null
@@ -55,6 +57,7 @@ export interface Totals {
   waiter_grants: number
   failed_waits: Record<string, number>
   expired: number
+  evicted: number
 }
 
 export interface Histogram {
@@ -75,6 +78,8 @@ export interface Status {
   role: string
   node: string
   active: string | null
+  admin_port: number | null
+  active_admin_port: number | null
   term: number
   not_ready_reason: string | null
   problems: Problem[]
@@ -104,8 +109,10 @@ export interface User {
   holders: number
   waiters: number
   memory_used: number
+  max_memory: number | null
   oldest_lock: Lock | null
   expired: number
+  evicted: number
   failed_waits: number
   logins: number[]
 }

@@ -5,6 +5,7 @@ import { holderCells, waiterCells } from 'page/cells.js'
 import { byId, setText } from 'page/dom.js'
 import { plural } from 'page/format.js'
 import { updatePager } from 'page/pager.js'
+import { evictCommand } from 'page/shell.js'
 import { view } from 'page/state.js'
 import { updateTable } from 'page/table.js'
 import { keyQuery } from 'page/text.js'
@@ -30,13 +31,15 @@ export async function refreshKey(requestedView, turnPage) {
   setText(byId('holder-count'), page.count === 0 ? '' : plural(page.count, 'holder'))
   const emptyText = page.count === 0 ? 'No holders.' : 'No more holders.'
   updateTable('holders', page.holders.map(holderCells), emptyText)
-  updatePager('holder-page', {
+  updatePager('holder', {
     current: holdersAfter,
     next: page.next,
-    nextLabel: 'Next page',
-    firstLabel: 'First page',
     turnTo: (cursor) => turnPage({ holdersAfter: cursor }),
   })
+
+  const command = evictCommand(openedKey)
+  byId('evict').hidden = command === null || page.count === 0
+  setText(byId('evict-command'), command ?? '')
 
   setText(byId('queue-count'), queueSummary(queue))
   updateTable('waiters', queue.waiters.map(waiterCells), 'No waiters.')

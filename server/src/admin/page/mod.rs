@@ -32,6 +32,7 @@ const MODULES: &[(&str, &str)] = embed![
     "pager.js",
     "samples.js",
     "search.js",
+    "shell.js",
     "state.js",
     "table.js",
     "text.js",

@@ -5,7 +5,7 @@ import { keyCell, lockCells } from 'page/cells.js'
 import { byId, setChildren, setText, typedById } from 'page/dom.js'
 import { plural } from 'page/format.js'
 import { shownStatus, view } from 'page/state.js'
-import { cellContent, updateTable } from 'page/table.js'
+import { cellContent, LOADING, updateTable } from 'page/table.js'
 import { displayKey, keyQuery, keySpellings } from 'page/text.js'
 
 /** @import { HolderPage, Key, Lock, LockPage } from 'page/json.js' */
@@ -31,6 +31,7 @@ const moreButton = typedById('more', HTMLButtonElement)
 /**
  * @typedef {object} Search
  * @property {Key[]} spellings The keys that the search text may stand for.
+ * @property {?string} user Restricts the search to the locks of this user.
  * @property {?SearchResult} result
  * @property {?Error} error
  * @property {boolean} isRunning
@@ -38,10 +39,11 @@ const moreButton = typedById('more', HTMLButtonElement)
 
 /**
  * @param {string} text
+ * @param {?string} user
  * @returns {Search}
  */
-export function createSearch(text) {
-  return { spellings: keySpellings(text), result: null, error: null, isRunning: false }
+export function createSearch(text, user) {
+  return { spellings: keySpellings(text), user, result: null, error: null, isRunning: false }
 }
 
 /**
@@ -63,7 +65,7 @@ export async function refreshSearch({ search }) {
   if (search === null || search.isRunning || search.error !== null) return
 
   if (isSnapshot(search)) showSearchSummary(search)
-  else await runSearch(search, () => findLocks(search.spellings))
+  else await runSearch(search, () => findLocks(search))
 }
 
 /**
@@ -91,12 +93,21 @@ async function runSearch(search, find) {
 }
 
 /**
- * @param {Key[]} spellings
+ * @param {Key} prefix
+ * @param {?string} user
+ */
+function locksPath(prefix, user) {
+  const filter = user === null ? '' : `&user=${encodeURIComponent(user)}`
+  return `locks.json?limit=${LOCKS_PER_PAGE}&${keyQuery('prefix', prefix)}${filter}`
+}
+
+/**
+ * @param {Search} search
  * @returns {Promise<SearchResult>}
  */
-async function findLocks(spellings) {
+async function findLocks({ spellings, user }) {
   /** @param {Key} prefix */
-  const path = (prefix) => `locks.json?limit=${LOCKS_PER_PAGE}&${keyQuery('prefix', prefix)}`
+  const path = (prefix) => locksPath(prefix, user)
   /** @param {LockPage} page */
   const hasMatch = (page) => page.locks.length > 0
   const { spelling, page } = await fetchFirstMatch(spellings, path, hasMatch)
@@ -107,7 +118,7 @@ async function findLocks(spellings) {
     page.locks.sort((a, b) => keyCollator.compare(displayKey(a).text, displayKey(b).text))
   }
 
-  const exact = await findExactLocks(spellings)
+  const exact = user === null ? await findExactLocks(spellings) : []
   return { prefix: spelling, exact, locks: page.locks, isSample, next: page.next, time: new Date() }
 }
 
@@ -124,13 +135,13 @@ async function findExactLocks(spellings) {
 
 /**
  * @param {SearchResult} result
+ * @param {?string} user
  * @param {Key} after
  * @returns {Promise<SearchResult>}
  */
-async function findMoreLocks(result, after) {
-  const query = `${keyQuery('prefix', result.prefix)}&${keyQuery('after', after)}`
+async function findMoreLocks(result, user, after) {
   /** @type {LockPage} */
-  const page = await fetchJson(`locks.json?limit=${LOCKS_PER_PAGE}&${query}`)
+  const page = await fetchJson(`${locksPath(result.prefix, user)}&${keyQuery('after', after)}`)
   return { ...result, locks: [...result.locks, ...page.locks], next: page.next }
 }
 
@@ -154,14 +165,14 @@ export function showSearch(search) {
   if (result !== null) {
     updateTable('locks', listedLocks(result).map(lockCells), 'No matching key is held.')
   } else {
-    updateTable('locks', [], error === null ? 'Loading…' : 'No results.')
+    updateTable('locks', [], error === null ? LOADING : 'No results.')
   }
 
   moreButton.hidden = !result?.next || error !== null
   moreButton.disabled = search.isRunning
   if (result?.next) {
     const after = result.next
-    moreButton.onclick = () => runSearch(search, () => findMoreLocks(result, after))
+    moreButton.onclick = () => runSearch(search, () => findMoreLocks(result, search.user, after))
   }
   showSearchSummary(search)
 }

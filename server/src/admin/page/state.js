@@ -4,12 +4,14 @@
 /** @import { Search } from 'page/search.js' */
 
 /**
- * The URL's fragment selects a view: #key=KEY, #key_hex=HEX, #prefix=PREFIX, or else the overview.
+ * The URL's fragment selects a view: #key=KEY, #key_hex=HEX, #prefix=PREFIX, #user=NAME, or else
+ * the overview.
  *
  * @typedef {object} View
  * @property {number} id The state of the view's entry in the browser's history.
  * @property {?Key} openedKey
  * @property {?string} prefix
+ * @property {?string} user
  * @property {?Search} search
  * @property {?string} holdersAfter
  * @property {?number} incidentsBefore

@@ -5,6 +5,9 @@ import { elide, markEscapes } from 'page/text.js'
 
 /** @import { DisplayText } from 'page/text.js' */
 
+/** The text of a table whose rows have yet to arrive. */
+export const LOADING = 'Loading…'
+
 /**
  * @typedef {object} Cell
  * @property {string} text
@@ -48,6 +51,17 @@ export function updateTable(id, rows, emptyText) {
       const target = row.cells[column] ?? row.appendChild(element('td'))
       updateCell(target, cell, headers[column])
     }
+  }
+}
+
+/**
+ * Shows `text` in the tables that are still loading.
+ *
+ * @param {string} text
+ */
+export function replacePlaceholders(text) {
+  for (const body of document.querySelectorAll('tbody')) {
+    if (body.dataset.empty === LOADING) updateTable(body.id, [], text)
   }
 }
 

@@ -90,6 +90,16 @@ export function markEscapes({ text, isEncoded }) {
 }
 
 /**
+ * Returns the nodes of a message that has settings and commands in backticks.
+ *
+ * @param {string} message
+ */
+export function markCode(message) {
+  const parts = message.split('`')
+  return parts.map((part, index) => (index % 2 === 1 ? element('code', '', part) : part))
+}
+
+/**
  * Elides the middle, because keys usually differ at the end.
  *
  * @param {string} text

@@ -81,7 +81,11 @@ const TILES = [
     value: (status) => averageRate(expirations, status),
     format: formatRate,
     series: () => rates(expirations),
-    note: (status) => `${formatCount(expirations(status))} total`,
+    note: (status) => {
+      const { expired, evicted } = status.totals
+      if (evicted === 0) return `${formatCount(expired)} total`
+      return `${formatCount(expired)} total · ${plural(evicted, 'eviction')}`
+    },
   },
   {
     name: 'Memory',

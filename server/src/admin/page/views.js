@@ -6,8 +6,8 @@ import { showError } from 'page/indicator.js'
 import { refreshKey } from 'page/key.js'
 import { createSearch, refreshSearch, showSearch } from 'page/search.js'
 import { setView, view } from 'page/state.js'
-import { updateTable } from 'page/table.js'
-import { displayKey, displayText, markEscapes } from 'page/text.js'
+import { LOADING, updateTable } from 'page/table.js'
+import { displayKey, displayText, escapeText, markEscapes } from 'page/text.js'
 
 /** @import { Key } from 'page/json.js' */
 /** @import { TurnPage, View } from 'page/state.js' */
@@ -50,11 +50,14 @@ function createView() {
   const query = new URLSearchParams(location.hash.slice(1))
   const openedKey = parseKey(query)
   const prefix = openedKey ? null : query.get('prefix')
+  const user = openedKey ? null : query.get('user') || null
+  const isSearch = prefix !== null || user !== null
   return {
     id,
     openedKey,
     prefix,
-    search: prefix === null ? null : createSearch(prefix),
+    user,
+    search: isSearch ? createSearch(prefix ?? '', user) : null,
     holdersAfter: null,
     incidentsBefore: null,
     incidentKind: '',
@@ -101,7 +104,7 @@ export function saveScrollPosition() {
 
 /** Shows the sections of the current view, without the data of the previous one. */
 function resetView() {
-  const { openedKey, prefix, search } = view
+  const { openedKey, prefix, user, search } = view
   byId('queue').hidden = openedKey === null
   byId('results').hidden = search === null
   byId('overview').hidden = openedKey !== null || search !== null
@@ -109,12 +112,15 @@ function resetView() {
   const key = openedKey ? displayKey(openedKey) : displayText('')
   searchField.value = prefix ?? key.text
   byId('queue-key').replaceChildren(...markEscapes(key))
+  setText(byId('results-title'), user === null ? 'Held keys' : `Keys held by ${escapeText(user)}`)
   kindFilter.value = view.incidentKind
   setText(byId('incident-hint'), incidentHint())
 
-  for (const id of ['holders', 'waiters', 'incidents']) updateTable(id, [], 'Loading…')
+  for (const id of ['holders', 'waiters', 'incidents']) updateTable(id, [], LOADING)
   for (const id of ['holder-count', 'queue-count']) setText(byId(id), '')
-  for (const id of ['holder-page', 'incident-page']) byId(id).hidden = true
+  for (const id of ['holder-page', 'holder-first', 'evict', 'incident-page', 'old-incidents']) {
+    byId(id).hidden = true
+  }
   if (search !== null) showSearch(search)
 }
 
@@ -142,7 +148,7 @@ export function submitSearch(event) {
 
   // An unchanged fragment would cause no `hashchange` event, so repeat that search directly.
   const text = searchField.value
-  if (text === view.prefix) reloadView()
+  if (text === view.prefix && view.user === null) reloadView()
   else location.hash = `#prefix=${encodeURIComponent(text)}`
 }
 

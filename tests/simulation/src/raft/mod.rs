@@ -160,6 +160,8 @@ impl RaftModel {
             }
             // Any node can win the model's elections, overloaded or not.
             RaftRequest::Overloaded(_) => {}
+            // The model has no probes.
+            RaftRequest::Report(_) => {}
             request => unreachable!("{request:?} is not simulated"),
         }
     }

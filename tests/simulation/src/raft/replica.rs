@@ -116,6 +116,7 @@ impl View {
             is_reachable: true,
             health: (self.leader == Some(node)).then_some(health(index)),
             lag: None,
+            report: None,
         };
 
         let other_leader = self.leader.filter(|leader| *leader != node);

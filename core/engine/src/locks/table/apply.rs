@@ -95,7 +95,7 @@ impl LockTable {
             }
             Record::Outranked { key, token } => {
                 let slot = self.resolve(hash, &key, RequestState::Holding(token))?;
-                self.outranked.insert(slot.index());
+                self.outrank(slot);
             }
             Record::TokensReleased { first, last } => {
                 ensure(first <= last)?;
@@ -238,6 +238,9 @@ impl LockTable {
         if grant.outranked {
             self.outranked.insert(slot.index());
         }
+        if self.holder_set(lock).is_contested(grant.mode) {
+            self.conflicted.insert(lock.index());
+        }
 
         Ok(slot)
     }
@@ -299,6 +302,16 @@ impl LockTable {
         self.link(slot);
 
         Ok(())
+    }
+
+    fn outrank(&mut self, slot: RequestSlot) {
+        self.outranked.insert(slot.index());
+
+        // The quick check in `add_grant` can miss a conflict between permits.
+        let lock = self.requests[slot].lock;
+        if !self.holder_set(lock).are_compatible() {
+            self.conflicted.insert(lock.index());
+        }
     }
 
     /// Ends a grant, but keeps its key held for the rest of its `min_hold`.
@@ -367,9 +380,12 @@ impl LockTable {
         self.usage.remove(user, state.usage(charge));
         self.owners.release(request.owner);
 
-        if self.holder_set(lock).is_empty() && self.queues.of(lock).is_empty() {
-            self.locks_by_key.remove(lock, |lock| self.locks[lock].hash);
-            self.locks.remove(lock);
+        if self.holder_set(lock).is_empty() {
+            self.conflicted.remove(lock.index());
+            if self.queues.of(lock).is_empty() {
+                self.locks_by_key.remove(lock, |lock| self.locks[lock].hash);
+                self.locks.remove(lock);
+            }
         }
 
         Ok(())

@@ -197,6 +197,16 @@ impl LockTable {
         self.outranked.contains(slot.index())
     }
 
+    /// Returns whether a grant was evicted, unless a conflict could also have outranked it.
+    pub(in crate::locks) fn is_evicted(&self, slot: RequestSlot) -> bool {
+        self.is_outranked(slot) && !self.conflicted.contains(self.requests[slot].lock.index())
+    }
+
+    /// Returns when a grant leaves the table at the latest, unless it is renewed.
+    pub(in crate::locks) fn latest_end(&self, slot: RequestSlot) -> Time {
+        self.deadline(slot).max(self.min_hold_end(slot))
+    }
+
     /// Returns whether `token` is an outranked grant of `key` that is neither released nor expired.
     pub(crate) fn holds_outranked(&self, key: KeyRef<'_>, token: Token) -> bool {
         // Every release asks, and usually no grant is outranked.

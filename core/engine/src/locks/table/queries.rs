@@ -213,6 +213,8 @@ impl LockTable {
                 Some(EndReason::Released) => GrantState::Released,
                 Some(EndReason::Expired) => GrantState::Expired,
             },
+            evicted: self.is_evicted(slot),
+            free_in: (!self.is_valid(slot)).then(|| self.latest_end(slot).since(now)),
             waiters: self.queue(request.lock).len() as u64,
             owner: self.owner(slot),
             mode: self.mode(slot),

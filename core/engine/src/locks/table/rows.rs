@@ -45,6 +45,10 @@ pub struct LockRow<'a> {
     pub held_for: Millis,
     /// Whether the grant is still valid. Never `Disconnected`, which only the engine can tell.
     pub state: GrantState,
+    /// Whether the grant was evicted.
+    pub evicted: bool,
+    /// The longest time for which the grant still holds its key, or `None` if it can be renewed.
+    pub free_in: Option<Millis>,
     /// The length of the queue.
     pub waiters: u64,
     /// The holder.

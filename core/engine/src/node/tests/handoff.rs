@@ -231,6 +231,7 @@ fn raft_leader_refuses_learners_and_reports_failures() {
         is_reachable: true,
         health: None,
         lag: None,
+        report: None,
     };
     node.input(Input::Raft(RaftEvent::Status(RaftStatus {
         members: vec![

@@ -1,8 +1,10 @@
 //! The problems that a node reports to the admin page.
 
 use super::harness::Harness;
+use crate::Input;
 use crate::metrics::Limit;
-use crate::problem::ProblemKind;
+use crate::problem::{Problem, ProblemKind};
+use fairlock_protocol::limits;
 
 /// How long a refusal is reported, in milliseconds.
 const MINUTE: u64 = 60_000;
@@ -45,4 +47,30 @@ fn failed_accept_is_reported_for_a_minute() {
 
     server.advance(MINUTE);
     assert_eq!(problems(&server), []);
+}
+
+#[test]
+fn status_reply_separates_problems_from_warnings() {
+    let mut server = Harness::start(|_| {});
+    let client = server.connect();
+    let mut status_with = |reload: &str| {
+        server.input(Input::FileProblems(vec![
+            Problem::warning(ProblemKind::CertificateExpiring, "expiring"),
+            Problem::warning(ProblemKind::Reload, reload),
+        ]));
+        server.request(client, "S")
+    };
+
+    let reply = status_with("invalid");
+    assert!(
+        reply.ends_with(" problem=invalid warning=expiring"),
+        "{reply}"
+    );
+
+    // The problem takes precedence if the line has no room for both.
+    let reply = status_with(&" ".repeat(limits::LINE_BYTES));
+    assert!(
+        reply.ends_with("%20") && reply.len() < limits::LINE_BYTES,
+        "{reply}"
+    );
 }

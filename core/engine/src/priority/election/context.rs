@@ -154,6 +154,7 @@ impl ElectionContext {
             overloaded: self.overloaded,
             journal_failed: self.disk.has_journal_failed(),
             may_lack_grants: self.may_lack_grants,
+            report: Default::default(),
         }
     }
 }

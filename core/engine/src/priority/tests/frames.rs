@@ -83,8 +83,8 @@ fn rejects_indirect_reply_from_impossible_node() {
 
 #[test]
 fn heartbeat_of_an_earlier_release_has_its_new_fields_unset() {
-    /// `journal_failed` and `may_lack_grants`.
-    const NEW_FIELDS: usize = 2;
+    /// `journal_failed`, `may_lack_grants` and `report`.
+    const NEW_FIELDS: usize = 2 + crate::cluster::NodeReport::FIELDS;
 
     let heartbeat = message::Heartbeat {
         overloaded: true,

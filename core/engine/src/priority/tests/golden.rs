@@ -4,6 +4,7 @@
 //! values, so that a change of their order shows.
 
 use super::*;
+use crate::cluster::NodeReport;
 use crate::cluster::auth::{HandshakeStep, InboundHandshake, OutboundHandshake};
 use crate::cluster::handshake::{HandshakeVerdict, PeerHandshake, Responder, Standing};
 use crate::golden::Samples;
@@ -50,6 +51,7 @@ fn frames_are_unchanged() {
         overloaded: false,
         journal_failed: false,
         may_lack_grants: false,
+        report: NodeReport::default(),
     };
     let probe = RelayedProbe { origin: from, target: to, round };
     samples.add_enum("Message", [
@@ -63,7 +65,7 @@ fn frames_are_unchanged() {
         ElectionMessage::Reply { round },
     ]);
 
-    samples.strip_added_fields(r"Message \x00", 2);
+    samples.strip_added_fields(r"Message \x00", 2 + NodeReport::FIELDS);
 
     let request = SyncRequest { round, position: end, snapshot: true, has_grants: false, split_brain: true };
     let payload = Bytes::from("records");

@@ -133,7 +133,10 @@ fn renewal_that_extends_a_grant_after_max_hold_evicts_it() {
     // The key stays held for the lease of the last successful renewal.
     let reply = server.request(root, "I k");
     assert_prefix(&reply, &format!("I k held {token} 29.998 "));
-    assert!(reply.ends_with("state=outranked"), "{reply}");
+    assert!(
+        reply.contains(" state=outranked evicted=1 free_in="),
+        "{reply}"
+    );
 }
 
 #[test]

@@ -99,6 +99,11 @@ fn reload_changes_user_limits() {
         let text = " exceeds the user's max_lease of 10 seconds, got 11";
         assert!(reply.ends_with(text), "{reply}");
     }
+
+    // The caller of a plain acquire has never seen this number.
+    let reply = server.request(app, "A i 30 -");
+    let text = "got 30, which is the default; set a shorter lease";
+    assert!(reply.ends_with(text), "{reply}");
 }
 
 #[test]

@@ -195,6 +195,7 @@ fn new_voter_keeps_deadlines_in_failover() {
             is_reachable: true,
             health: Some(MemberHealth::Synced),
             lag: Some(0),
+            report: None,
         }],
         ..RaftStatus::default()
     };

@@ -15,6 +15,7 @@ fn follower_lists_reachable_voters_only_without_a_quorum() {
         is_reachable,
         health: None,
         lag: None,
+        report: None,
     };
 
     // Member 1 is reachable and member 2 is not. `expected` has `alive` for each listed member.
