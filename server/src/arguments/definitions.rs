@@ -340,15 +340,6 @@ pub(crate) struct ModeOptions {
     pub(crate) is_campaign: bool,
 }
 
-impl ModeOptions {
-    pub(crate) fn exclusive(value: Option<String>) -> Self {
-        Self {
-            value,
-            ..Self::default()
-        }
-    }
-}
-
 #[derive(Args, Debug)]
 pub(crate) struct ElectArgs {
     #[command(flatten)]

@@ -88,8 +88,8 @@ impl SlotSearch {
     }
 
     fn acquire(&self) -> Result<Slot, Error> {
-        let request = self.configure(self.client.acquire(self.key.bytes()), &self.mode);
-        let (_, permit) = self.wait_for_first([self.options.limit_wait(request)])?;
+        let request = self.options.limit_wait(self.permit_request());
+        let (_, permit) = self.wait_for_first([request])?;
 
         match self.lock_slot() {
             Ok((number, lock)) => Ok(Slot {
@@ -107,9 +107,8 @@ impl SlotSearch {
 
     /// Locks the free slot with the lowest number, or else the first that becomes free.
     fn lock_slot(&self) -> Result<(usize, Lock), Error> {
-        let exclusive = ModeOptions::exclusive(self.mode.value.clone());
         for (number, key) in self.slot_keys.iter().enumerate() {
-            let request = self.configure(self.client.try_acquire(key.bytes()), &exclusive);
+            let request = self.slot_request(self.client.try_acquire(key.bytes()));
             if let Some((_, lock)) = self.race([request])? {
                 return Ok((number, lock));
             }
@@ -123,7 +122,7 @@ impl SlotSearch {
             Wait::Forever => None,
         };
         let requests = self.slot_keys.iter().map(|key| {
-            let request = self.configure(self.client.acquire(key.bytes()), &exclusive);
+            let request = self.slot_request(self.client.acquire(key.bytes()));
             match deadline {
                 Some(deadline) => request.deadline(deadline),
                 None => request,
@@ -137,10 +136,29 @@ impl SlotSearch {
             })
     }
 
-    fn configure<T: Send + 'static>(&self, request: Acquire<T>, mode: &ModeOptions) -> Acquire<T> {
-        let request = request.value(mode.value.as_deref().unwrap_or_default());
+    /// The permit is renewed without a limit, or a wait for the slot would shorten the job's time.
+    fn permit_request(&self) -> Acquire {
+        let renewal = match self.renewal {
+            Renewal::For(_) => Renewal::Unlimited,
+            other => other,
+        };
+        self.configure(self.client.acquire(self.key.bytes()), &self.mode, renewal)
+    }
+
+    fn slot_request<T: Send + 'static>(&self, request: Acquire<T>) -> Acquire<T> {
+        let exclusive = ModeOptions::default();
+        self.configure(request, &exclusive, self.renewal)
+    }
+
+    fn configure<T: Send + 'static>(
+        &self,
+        request: Acquire<T>,
+        mode: &ModeOptions,
+        renewal: Renewal,
+    ) -> Acquire<T> {
+        let request = request.value(self.mode.value.as_deref().unwrap_or_default());
         self.options
-            .configure(request, mode, self.renewal, self.release_after_disconnect)
+            .configure(request, mode, renewal, self.release_after_disconnect)
     }
 
     /// Like [`Self::race`], for requests that either acquire their lock or fail.

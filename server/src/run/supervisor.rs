@@ -359,7 +359,7 @@ impl Supervisor {
     fn report_loss(&mut self, reason: &str) {
         if !self.loss_reported {
             self.loss_reported = true;
-            let key = connect::any_of(&self.arguments.keys());
+            let key = connect::any_of(&self.keys());
             report(format_args!("lost lock {key}: {reason}"));
         }
     }
@@ -436,12 +436,15 @@ impl Supervisor {
         None
     }
 
+    /// Returns the keys of the grants. A slot's key comes first, because only its token can fence.
+    fn keys(&self) -> Vec<KeyArg> {
+        let slot_key = self.slot.as_ref().map(|slot| slot.key.clone());
+        slot_key.into_iter().chain(self.arguments.keys()).collect()
+    }
+
     /// Returns the variables that describe the grants to the job.
     fn environment(&self) -> Vec<(&'static str, OsString)> {
-        // A slot's key comes first, because only its token can fence.
-        let slot_key = self.slot.as_ref().map(|slot| slot.key.clone());
-        let keys: Vec<_> = slot_key.into_iter().chain(self.arguments.keys()).collect();
-
+        let keys = self.keys();
         let token_for = |key: &KeyArg| self.grants().find_map(|grant| grant.token_for(key.bytes()));
         let tokens: Vec<_> = keys
             .iter()

@@ -103,6 +103,16 @@ fn job_queues_for_a_slot_that_is_held_without_a_permit() {
 }
 
 #[test]
+fn wait_for_a_slot_does_not_count_towards_max_hold() {
+    let server = Server::start();
+
+    // The slot outlasts a permit that is renewed for only 1 s, and then has 4 s left.
+    expect_exit(&server, "acquire --lease=8 gpu:slot:0", 0);
+    let line = "run --lease=4 --max-hold=1 --slots=1 gpu -- true";
+    expect_exit(&server, line, 0);
+}
+
+#[test]
 fn eviction_of_either_grant_stops_the_job() {
     let server = Server::start();
     for key in ["gpu", "gpu:slot:0"] {
