@@ -80,8 +80,8 @@ fn file_problems(credentials: &Credentials, status: &[(&str, ReloadStatus)]) -> 
     let failed = status.iter().filter(|(_, status)| status.error.is_some());
     let failures = failed.map(|(setting, _)| {
         let message = format!(
-            "`{setting}` failed to reload, so this node uses its previous contents and cannot \
-             restart; look for `reload failed` in its log"
+            "`{setting}` failed to reload, so this node uses its previous contents, and a restart \
+             would fail or use the new ones; look for `reload failed` in its log"
         );
         Problem::warning(ProblemKind::Reload, message)
     });

@@ -14,7 +14,7 @@ const REPORTED: [(ProblemKind, &str); 7] = [
     ),
     (
         ProblemKind::Reload,
-        "a file failed to reload, so it cannot restart",
+        "a file failed to reload, so a restart would fail or use that file",
     ),
     (
         ProblemKind::CertificateExpiring,
