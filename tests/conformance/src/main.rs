@@ -271,6 +271,7 @@ impl DriverPool {
                     step: 0,
                     reason,
                     late: false,
+                    disturbed: false,
                 }),
                 driver_exited: true,
                 ..Outcome::default()

@@ -17,7 +17,7 @@ pub(crate) fn list(scenarios: &[Scenario]) {
 pub(crate) fn rerun(run: &Run<'_>) {
     if let Some(failure) = run.failure() {
         println!(
-            "rerunning {} in {} after a delay: {}",
+            "rerunning {} in {}: {}",
             run.scenario.name, run.language, failure.reason
         );
     }

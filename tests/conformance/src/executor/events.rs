@@ -1,6 +1,6 @@
 //! Sorts incoming events into queues.
 
-use super::StepError::Failed;
+use super::StepError::{Disturbed, Failed};
 use super::{ConnectionState, Executor, Item, StepError, Timed};
 use crate::pattern::Pattern;
 use crate::server::{Event, EventKind};
@@ -37,7 +37,13 @@ impl Executor<'_> {
             EventKind::Hello { connection, line } => {
                 let expected = Pattern::parse("H 1 id=<id> ...").expect("valid pattern");
                 let Some(captures) = expected.captures(&line, &self.bindings) else {
-                    return Err(Failed(format!("malformed handshake: {line}")));
+                    let is_stranger = line.starts_with("H 1 ")
+                        && !line.split(' ').any(|field| field == "name=conformance");
+                    return Err(if is_stranger {
+                        Disturbed(format!("another client connected: {line}"))
+                    } else {
+                        Failed(format!("malformed handshake: {line}"))
+                    });
                 };
                 self.bindings.bind(captures);
 

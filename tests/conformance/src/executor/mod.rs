@@ -15,7 +15,7 @@ use crate::pattern::Bindings;
 use crate::scenario::{Action, Expected, Scenario, Step, Window};
 use crate::server::{Event, MockServer};
 use crate::stream::Certificates;
-use StepError::{Failed, Late};
+use StepError::{Disturbed, Failed, Late};
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::net::SocketAddr;
@@ -59,11 +59,12 @@ pub(crate) struct Outcome {
 }
 
 impl Outcome {
-    /// Returns whether the run failed and timing can explain that. Starvation can cause any
-    /// difference in behaviour, such as a retransmission, but it cannot crash the driver.
+    /// Returns whether the run failed and its environment can explain that. Starvation can cause
+    /// any difference in behaviour, such as a retransmission, but it cannot crash the driver.
     pub(crate) fn is_inconclusive(&self, starved: bool) -> bool {
         let failure = self.failure.as_ref();
-        !self.driver_exited && failure.is_some_and(|failure| failure.late || starved)
+        !self.driver_exited
+            && failure.is_some_and(|failure| failure.late || failure.disturbed || starved)
     }
 }
 
@@ -75,13 +76,21 @@ pub(crate) struct Failure {
     pub(crate) reason: String,
     /// Whether the expected event arrived, but after its time window.
     pub(crate) late: bool,
+    /// Whether another program has connected to a mock node.
+    pub(crate) disturbed: bool,
 }
 
 impl Failure {
     fn new(step: usize, error: StepError) -> Failure {
         let late = matches!(error, Late(_));
-        let (Failed(reason) | Late(reason)) = error;
-        Failure { step, reason, late }
+        let disturbed = matches!(error, Disturbed(_));
+        let (Failed(reason) | Late(reason) | Disturbed(reason)) = error;
+        Failure {
+            step,
+            reason,
+            late,
+            disturbed,
+        }
     }
 }
 
@@ -89,6 +98,8 @@ enum StepError {
     Failed(String),
     /// The expected event arrived, but after its time window.
     Late(String),
+    /// Another program has connected, such as a client whose stopped server had the same port.
+    Disturbed(String),
 }
 
 /// The state of one run.
