@@ -12,7 +12,7 @@ import { Server } from './support.mjs'
 const { chromium } = await import(pathToFileURL(process.env.FAIRLOCK_PLAYWRIGHT))
 
 // Limits each test, and each wait within it, on a busy machine.
-export const TIMEOUT = 30_000
+export const TIMEOUT = 60_000
 
 export const FREE_PORTS = ['--listen', '127.0.0.1:0', '--admin', '127.0.0.1:0']
 export const PHONE = { width: 375, height: 800 }

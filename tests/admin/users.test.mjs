@@ -65,7 +65,7 @@ test("a user's name leads to its locks", { timeout: TIMEOUT }, async (t) => {
   const keys = (name, length) => Array.from({ length }, (_, index) => `invoice:${name}${index}`)
   await shop.acquireAll(keys('s', 450))
   await billing.acquireAll(keys('b', 47))
-  for (const client of [shop, billing]) await client.request(`A ledger ${LEASE} - shared=1`)
+  for (const client of [shop, billing]) await client.request(`A ledger ${LEASE} - mode=shared`)
 
   const { page, problems } = await open(server)
   await page.getByRole('link', { name: 'b&ill#ing' }).click()
