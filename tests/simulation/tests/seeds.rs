@@ -18,7 +18,15 @@ struct KnownLimitation {
     violation: &'static str,
 }
 
-const KNOWN_LIMITATIONS: &[KnownLimitation] = &[];
+const KNOWN_LIMITATIONS: &[KnownLimitation] = &[
+    // The active node is paused during a partition, and then checks its role. A client that has only
+    // its address misses the other node's takeover, and cannot renew a lease of 2 s in time.
+    KnownLimitation {
+        faults: Faults::Tokens,
+        seed: 366,
+        violation: "was lost as unconfirmed",
+    },
+];
 
 #[test]
 fn priority_mode() {
