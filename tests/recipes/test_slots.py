@@ -30,14 +30,14 @@ def test_running_jobs_have_distinct_numbers(recipe):
 
 
 def test_job_waits_for_a_slot_that_outlasts_its_permit(recipe, client):
-    leftovers = [client.acquire(f"gpu:slot:{number}") for number in range(4)]
+    tokens = [client.acquire(f"gpu:slot:{number}").detach() for number in range(4)]
 
     with ThreadPoolExecutor() as pool:
         job = pool.submit(recipe.train, "a model")
         eventually(lambda: client.locked("gpu"))
         assert not job.done()
 
-        leftovers[2].release()
+        client.release("gpu:slot:2", tokens[2])
         assert job.result().startswith("trained a model on GPU 2 ")
 
 
